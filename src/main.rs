@@ -2,12 +2,12 @@
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 
-use ringd::config::log::{LogConfig, LogLevel, LogOutput};
-use ringd::config::{self, Config, ConfigError, parse};
-use ringd::log_core::core::FatalError;
-use ringd::reactor::allocator::MiMalloc;
-use ringd::server::logging::{self, print_error};
-use ringd::server::{ServerError, config_check, systemd, tcp_gateway};
+use ringd_config::log::{LogConfig, LogLevel, LogOutput};
+use ringd_config::{Config, ConfigError, parse};
+use ringd_log_core::core::FatalError;
+use ringd_reactor::allocator::MiMalloc;
+use ringd_server::logging::{self, print_error};
+use ringd_server::{ServerError, config_check, systemd, tcp_gateway};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -21,8 +21,8 @@ const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     abort_on_panic();
-    ringd::reactor::signals::disable_core_dumps();
-    ringd::reactor::lookup::use_builtin_sources();
+    ringd_reactor::signals::disable_core_dumps();
+    ringd_reactor::lookup::use_builtin_sources();
     // Reading the configuration can already wait for a disk.
     if let Err(error) = systemd::start_keep_alive() {
         print_error(&format!(
@@ -43,8 +43,8 @@ fn run_action() -> Result<ExitCode, ConfigError> {
         return gateway();
     }
     match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
-        parse::CommandLineAction::Help => print!("{}", config::help()),
-        parse::CommandLineAction::Version => print!("{}", config::version()),
+        parse::CommandLineAction::Help => print!("{}", ringd_config::help()),
+        parse::CommandLineAction::Version => print!("{}", ringd_config::version()),
         parse::CommandLineAction::Check(raw) => return Ok(check(&Config::from_raw(raw)?)),
         parse::CommandLineAction::Start(raw) => {
             // Earlier releases started with this value, so etcd's error is only a warning.
@@ -107,7 +107,7 @@ fn check(config: &Config) -> ExitCode {
 
 fn serve(config: &Config) -> ExitCode {
     // The log's threads must stay on the member's CPUs too. `run` reports a failure, once there is a log.
-    let _ = ringd::server::select_cpus(config);
+    let _ = ringd_server::select_cpus(config);
     if let Err(error) = logging::start(&config.log) {
         print_error(&format!("ringd: {error}"));
         return ExitCode::FAILURE;
@@ -115,7 +115,7 @@ fn serve(config: &Config) -> ExitCode {
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    match ringd::server::run(config) {
+    match ringd_server::run(config) {
         Ok(()) => {
             tracing::info!(name = config.member.name, "closed etcd server");
             tracing::info!("stopped");

@@ -2,17 +2,18 @@
 //!
 //! `tests/checks` has the checks on documents that do not need the ringd library.
 
-use ringd::api::method::Method;
-use ringd::config::feature_gates::FeatureGates;
-use ringd::config::flags::FLAGS;
-use ringd::limits::flow::WRITES_IN_FLIGHT_MAX;
-use ringd::limits::leases::STREAM_REQUESTS_MAX;
-use ringd::limits::{API_WAITING, CONNECTIONS_PER_CORE};
-use ringd::state_table::{ClusterRole, MemberState, MemberStates, Operation, Permit};
-use ringd_engine::limits::PIN_AGE_MAX;
+use ringd_api::limits::API_WAITING;
+use ringd_api::limits::leases::STREAM_REQUESTS_MAX;
+use ringd_api::method::Method;
+use ringd_config::feature_gates::FeatureGates;
+use ringd_config::flags::FLAGS;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
+use ringd_log_core::limits::PIN_AGE_MAX;
+use ringd_reactor::limits::DESCRIPTORS_RESERVED;
 use ringd_rpc::limits::{HTTP_HEADER_LIST_BYTES, HTTP_STALL_SECONDS, HTTP_STREAMS};
-use ringd_runtime::limits::DESCRIPTORS_RESERVED;
+use ringd_server::limits::CONNECTIONS_PER_CORE;
+use ringd_server::limits::WRITES_IN_FLIGHT_MAX;
+use ringd_state_machine::state_table::{ClusterRole, MemberState, MemberStates, Operation, Permit};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

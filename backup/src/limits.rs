@@ -71,5 +71,6 @@ pub(crate) const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 pub(crate) const HASH_ATTEMPTS: usize = 3;
 pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
 
-const _: () = assert!(BATCHES_IN_FLIGHT * ringd_engine::limits::STANDBY_BATCH_BYTES <= OUTBOX_BYTES / 2);
+const _: () =
+    assert!(BATCHES_IN_FLIGHT * ringd_state_machine::limits::standby::STANDBY_BATCH_BYTES <= OUTBOX_BYTES / 2);
 const _: () = assert!(STANDBY_APPEND_TIMEOUT.as_secs() + 2 * POLL_INTERVAL.as_secs() < TAKEOVER_DELAY.as_secs());

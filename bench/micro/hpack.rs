@@ -4,8 +4,8 @@
 use super::calls::{literal, repeated, with_timeout};
 use super::clock::ThreadTime;
 use criterion::{Criterion, Throughput};
-use ringd::http::HeaderList;
-use ringd::http::hpack::{Decoder, Encoder, HeaderField};
+use ringd_rpc::http::HeaderList;
+use ringd_rpc::http::hpack::{Decoder, Encoder, HeaderField};
 use std::hint::black_box;
 
 const BLOCKS: u32 = 32;

@@ -7,9 +7,9 @@
 use super::clock::ThreadTime;
 use super::{Random, key};
 use criterion::{Criterion, Throughput};
-use ringd::mvcc::index::{IndexWriter, KeyIndexTree, NEWEST};
-use ringd::mvcc::revision::Revision;
-use ringd::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::mvcc::index::{IndexWriter, KeyIndexTree, NEWEST};
+use ringd_state_machine::mvcc::revision::Revision;
 use std::hint::black_box;
 use std::ops::ControlFlow;
 

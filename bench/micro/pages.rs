@@ -6,13 +6,13 @@
 use super::clock::ThreadTime;
 use super::{Random, key};
 use criterion::{Criterion, Throughput};
-use ringd::io::disk::Disk;
-use ringd::io::memory::MemoryDisk;
-use ringd::pages::{
+use ringd_disk::disk::Disk;
+use ringd_disk::memory::MemoryDisk;
+use ringd_state_machine::state::SKIP_SECRETS;
+use ringd_storage::pages::{
     CheckpointInput, KeyVersionScan, KeyVersionToStore, Options, PageCache, PageStore, ReadFailure, RecordId, Root,
     StateMachineMetadata,
 };
-use ringd::state::SKIP_SECRETS;
 use std::hint::black_box;
 use std::ops::ControlFlow;
 use std::path::Path;

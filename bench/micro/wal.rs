@@ -4,9 +4,9 @@
 use super::clock::ThreadTime;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput};
-use ringd::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
-use ringd::io::memory::MemoryDisk;
-use ringd::wal::{Entry, HardState, Metadata, Options, Writer, create};
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
+use ringd_disk::memory::MemoryDisk;
+use ringd_storage::wal::{Entry, HardState, Metadata, Options, Writer, create};
 use std::path::Path;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl WalFixture {
             rest: MemoryDisk::new(),
             written: Vec::new(),
         };
-        let options = Options::new(0x5eed, 0..ringd::wal::TOKENS);
+        let options = Options::new(0x5eed, 0..ringd_storage::wal::TOKENS);
         let writer = create(&mut disk, Path::new("/wal"), Metadata::default(), options).expect("a new log");
         WalFixture {
             disk,

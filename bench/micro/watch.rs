@@ -8,14 +8,14 @@ use super::clock::ThreadTime;
 use super::key;
 use bytes::BytesMut;
 use criterion::{Criterion, Throughput};
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
-use ringd::mvcc::view::View;
-use ringd::mvcc::watch::{
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::mvcc::watch::{
     CreateRequest, EventHistorySources, Message, StreamId, WatchHub, WatchHubConfig, WatchResponseSink,
 };
-use ringd::mvcc::window::EventWindow;
-use ringd::pages::{Corrupt, PageAddress, PageCache, Root};
+use ringd_state_machine::mvcc::window::EventWindow;
+use ringd_storage::pages::{Corrupt, PageAddress, PageCache, Root};
 use std::hint::black_box;
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 use super::clock::ThreadTime;
 use super::{Random, key};
 use criterion::Criterion;
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
-use ringd::mvcc::window::EventWindow;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::window::EventWindow;
 use std::hint::black_box;
 
 const RECORDS: i64 = 100_000;

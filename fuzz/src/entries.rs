@@ -11,17 +11,18 @@ mod protobuf;
 use bytes::Bytes;
 use member::Target;
 use prost::Message;
-use ringd::peer_protocol;
-use ringd::peers::snapshots::native;
-use ringd::proto::depth;
-use ringd::proto::json;
-use ringd::proto::plain::{self, FastDecodableMessage};
-use ringd::proto::schema::HasSchema;
-use ringd::proto::{etcdserverpb as pb, health};
-use ringd::state::backend;
-use ringd::state::entry::decode_entry;
-use ringd::state::{StateError, validate};
-use ringd::{bbolt, grpc, http, pages, wal};
+use ringd_log_core::peer_protocol;
+use ringd_peers::snapshots::native;
+use ringd_proto::depth;
+use ringd_proto::json;
+use ringd_proto::plain::{self, FastDecodableMessage};
+use ringd_proto::schema::HasSchema;
+use ringd_proto::{etcdserverpb as pb, health};
+use ringd_rpc::{grpc, http};
+use ringd_state_machine::state::backend;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::{StateError, validate};
+use ringd_storage::{bbolt, pages, wal};
 use std::fmt::Debug;
 
 /// The maximum number of compares and operations in a transaction: etcd's default.
@@ -56,7 +57,7 @@ pub const ENTRIES: &[Entry] = &[
         grpc::fuzz::messages(input);
     }),
     entry("requests", 4_096, requests),
-    entry("delta_entry", 8_192, ringd::state::delta::fuzz),
+    entry("delta_entry", 8_192, ringd_state_machine::state::delta::fuzz),
     entry("json", 4_096, requests_in_json),
     entry("settings", 1_024, settings),
     entry("wal", 16_384, wal::fuzz),
@@ -205,7 +206,7 @@ pub const CANARY: Entry = entry("canary", 64, |input| {
 
 /// The parsers of settings and key files.
 fn settings(bytes: &[u8]) {
-    use ringd::config::input;
+    use ringd_config::input;
     let text = &*String::from_utf8_lossy(bytes);
     let _ = (input::size(text), input::byte_flag(text), input::count(text));
     let _ = (input::secret(bytes), input::time(text, 0, |_| None));

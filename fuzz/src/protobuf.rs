@@ -4,7 +4,7 @@
 //! and then add mutations at any level: competing and unknown fields, other wire types, groups, depth and width. Tests
 //! include this file too, so it depends only on the schemas.
 
-use ringd::proto::schema::{Field, FieldInfo, Kind, Schema};
+use ringd_proto::schema::{Field, FieldInfo, Kind, Schema};
 
 /// The levels that are filled choice by choice. Deeper messages come from [`Generator::nested`].
 const LEVELS_MAX: usize = 6;

@@ -5,9 +5,9 @@
 use crate::limits::DELTA_EXPANDED_BYTES_MAX;
 use bytes::BufMut;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use ringd_base::limits::DELTA_TAG;
-use ringd_base::protobuf::take_bytes;
-use ringd_base::varint::{put_varint, take_varint};
+use ringd_wire_format::DELTA_TAG;
+use ringd_wire_format::protobuf::take_bytes;
+use ringd_wire_format::varint::{put_varint, take_varint};
 use std::ops::Range;
 
 /// The most bytes of the tag, five sizes, the revision and the checksum.

@@ -12,8 +12,8 @@ use crate::plain::{self, FastDecodableMessage};
 use crate::schema::HasSchema;
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::bounded;
-use ringd_base::protobuf::{Value, take_field};
+use ringd_wire_format::bounded;
+use ringd_wire_format::protobuf::{Value, take_field};
 
 /// Field numbers of `TxnRequest`.
 const COMPARE: u64 = 1;

@@ -15,7 +15,6 @@ pub mod depth;
 pub mod files;
 pub mod interval;
 pub mod json;
-pub mod keys;
 pub mod limits;
 mod normalize;
 pub mod otlp;

@@ -11,8 +11,8 @@
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS};
 use crate::schema::{Field, FieldInfo, Kind, Schema};
 use bytes::Bytes;
-use ringd_base::protobuf::Value;
-use ringd_base::varint::{VARINT_BYTES, take_varint};
+use ringd_wire_format::protobuf::Value;
+use ringd_wire_format::varint::{VARINT_BYTES, take_varint};
 use std::ops::Range;
 
 /// Why a message cannot be decoded.

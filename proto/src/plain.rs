@@ -11,8 +11,8 @@ use super::etcdserverpb::{
 };
 use crate::limits::PLAIN_LIST_MAX;
 use bytes::Bytes;
-use ringd_base::protobuf::Value::{self, Bytes as Delimited, Number};
-use ringd_base::protobuf::take_field;
+use ringd_wire_format::protobuf::Value::{self, Bytes as Delimited, Number};
+use ringd_wire_format::protobuf::take_field;
 
 /// A message that the single-pass protobuf decoder in this module can decode without prost.
 pub trait FastDecodableMessage: Default {
@@ -194,7 +194,7 @@ pub(crate) mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IteratorRandom;
     use rand::{Rng, SeedableRng};
-    use ringd_base::varint::put_varint;
+    use ringd_wire_format::varint::put_varint;
     use std::collections::BTreeSet;
     use std::fmt::Debug;
 

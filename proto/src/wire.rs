@@ -1,7 +1,7 @@
 //! Encodes a response header without prost.
 
 use super::etcdserverpb::ResponseHeader;
-use ringd_base::varint::{VARINT_BYTES, varint_length};
+use ringd_wire_format::varint::{VARINT_BYTES, varint_length};
 use std::ops::Deref;
 
 /// Bytes of the longest [`EncodedResponseHeader`]: its tag and length, and four numbers with their tags.

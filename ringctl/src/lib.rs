@@ -36,8 +36,8 @@ use std::process::ExitCode;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    ringd_runtime::reactor::signals::disable_core_dumps();
-    ringd_runtime::reactor::lookup::use_builtin_sources();
+    ringd_reactor::signals::disable_core_dumps();
+    ringd_reactor::lookup::use_builtin_sources();
     let mut arguments = std::env::args_os();
     let program = Program::invoked_as(&arguments.next().unwrap_or_default());
     let mut arguments: Vec<OsString> = arguments.collect();

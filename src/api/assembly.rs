@@ -1,10 +1,10 @@
 //! The peer protocol of `--initial-cluster-state=auto`, and the state that the serve cores share for it.
 
-use crate::limits::transport::URLS_MAX;
-use crate::peers::transport::identity::{field, parse_id};
 use ringd_config::urls::NetAddress;
-use ringd_engine::assembly::known_peers::KnownPeers;
-use ringd_engine::assembly::presence::Applicant;
+use ringd_log_core::assembly::known_peers::KnownPeers;
+use ringd_log_core::assembly::presence::Applicant;
+use ringd_peers::limits::transport::URLS_MAX;
+use ringd_peers::transport::identity::{field, parse_id};
 use ringd_rpc::http::http1::Request;
 use serde::{Deserialize, Serialize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,11 +16,11 @@ const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A GET returns the member's presence, and a POST takes a [`JoinRequest`].
 pub const PATH: &str = "/ringd/assembly";
 /// The HTTP status with which a leader asks for a proof of root's password. The body's second line is the challenge.
-pub(crate) const NEEDS_PASSWORD: u16 = 401;
+pub const NEEDS_PASSWORD: u16 = 401;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct JoinRequest {
+pub struct JoinRequest {
     pub applicant: Applicant,
     pub root_password_proof: Option<String>,
     /// What ringd 0.5.0 sends instead of the proof. It is accepted so that a rollback can replace a member.
@@ -30,7 +30,7 @@ pub(crate) struct JoinRequest {
 
 /// The settings and the condition of a member with `--initial-cluster-state=auto`.
 #[derive(Debug)]
-pub(crate) struct AssemblyStatus {
+pub struct AssemblyStatus {
     /// No client's request takes this lock, and nothing blocks under it.
     pub known_peers: Mutex<KnownPeers>,
     pub began: Instant,
@@ -47,17 +47,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AssemblyStatus {
-    pub(crate) fn known_peers(&self) -> MutexGuard<'_, KnownPeers> {
+    pub fn known_peers(&self) -> MutexGuard<'_, KnownPeers> {
         lock(&self.known_peers)
     }
 
     /// The time on the clock of [`KnownPeers`].
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
     /// Adds the sender to the known peers if it asks for a raft stream or for this member's presence.
-    pub(crate) fn note_call(&self, request: &Request) {
+    pub fn note_call(&self, request: &Request) {
         if request.path() != PATH && !request.path().starts_with("/raft/stream/") {
             return;
         }
@@ -68,16 +68,16 @@ impl AssemblyStatus {
         self.known_peers().note_call(from, &urls, self.now());
     }
 
-    pub(crate) fn obstacle(&self) -> Option<String> {
+    pub fn obstacle(&self) -> Option<String> {
         lock(&self.obstacle).clone().map(|(reason, _)| reason)
     }
 
-    pub(crate) fn clear_obstacle(&self) {
+    pub fn clear_obstacle(&self) {
         *lock(&self.obstacle) = None;
     }
 
     /// Shows why the member waits in `/readyz`, and logs the reason unless it was logged recently.
-    pub(crate) fn report(&self, reason: String) {
+    pub fn report(&self, reason: String) {
         let is_logged = |(last, at): &(String, Instant)| *last == reason && at.elapsed() < OBSTACLE_LOG_INTERVAL;
         if !lock(&self.obstacle).as_ref().is_some_and(is_logged) {
             tracing::warn!(reason, "this member is waiting for its cluster");

@@ -3,8 +3,6 @@
 use super::read::records::Records;
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::bounded;
-use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse, request_op::Request, response_op::Response,
@@ -17,10 +15,12 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::outcome::{DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
+use ringd_wire_format::bounded;
+use ringd_wire_format::varint::{put_varint, varint_length};
 
 /// The cluster and member ids in every response header.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The cluster's id.
     pub cluster_id: u64,
     /// This member's id.

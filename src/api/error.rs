@@ -2,7 +2,7 @@
 //!
 //! clientv3 recognises errors by their text, so texts are etcd's to the byte.
 
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_log_core::mailbox::messages::RequestDropReason;
 use ringd_proto::depth::{DecodeError, INVALID_UTF8};
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::AuthError;

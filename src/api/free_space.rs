@@ -1,20 +1,20 @@
 //! Measures the volumes' free space for the log core, which must not wait for a file system itself.
 
-use crate::api::core::CoreHandle;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_runtime::reactor::serve;
+use crate::core::CoreHandle;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_reactor::serve;
 use std::rc::Rc;
 
 /// Takes one measurement at a time, because a disk may hang.
 #[derive(Default)]
-pub(in crate::api) struct FreeSpaceMeter {
+pub(crate) struct FreeSpaceMeter {
     /// The measurement in flight holds a reference.
     in_flight: Rc<()>,
 }
 
 impl FreeSpaceMeter {
     /// Begins a measurement, unless the last has not ended.
-    pub(in crate::api) fn measure(&self, core: &CoreHandle) {
+    pub(crate) fn measure(&self, core: &CoreHandle) {
         if Rc::strong_count(&self.in_flight) > 1 {
             return;
         }

@@ -12,26 +12,33 @@
 //! * `member_files`, `free_space`: the state of the volumes and files, and its report to the log core.
 //! * `auth`, `hash`: JWTs and passwords; hashes of the key-value history.
 //!
-//! All socket I/O goes through `net`.
+//! All socket I/O goes through `grpc_server`.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
 
 pub mod assembly;
-pub(crate) mod auth;
-pub(crate) mod core;
+pub mod auth;
+pub mod core;
+pub mod counters;
 mod encode;
 mod error;
 mod free_space;
 mod hash;
-pub(crate) mod http;
+pub mod http;
 mod leases;
-pub(crate) mod member_files;
+pub mod limits;
+pub mod member_files;
 pub mod method;
-pub(crate) mod peers;
-pub(crate) mod read;
-pub(crate) mod repair;
+pub mod peers;
+pub mod read;
+pub mod repair;
 mod services;
 
-pub(crate) use core::{ApiCore, ApiSettings, CoreHandle};
-pub(crate) use encode::Identity;
-pub(crate) use http::metrics::{DROPPED_LOG_LINES, registry};
-pub(crate) use read::records::PageReader;
-pub(crate) use services::{ApiRouter, reply, start_store_tasks};
+pub use core::{ApiCore, ApiSettings, CoreHandle};
+pub use encode::Identity;
+pub use http::metrics::{DROPPED_LOG_LINES, registry};
+pub use read::records::PageReader;
+pub use services::{ApiRouter, reply, start_store_tasks};

@@ -3,15 +3,15 @@
 //! A disk may hang, so every inspection runs on a helper thread, and its caller waits for a limited time.
 
 use crate::limits::diagnostics::FILE_INSPECTIONS_MAX;
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
 use ringd_config::cluster::has_log;
 use ringd_config::parse::{self, CommandLineAction};
 use ringd_config::security::TlsSettings;
-use ringd_engine::log_core::boot::directory::snap_directory;
-use ringd_runtime::reactor::disk::OsFileSystem;
-use ringd_runtime::reactor::serve;
-use ringd_runtime::tls::TlsContext;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::boot::directory::snap_directory;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::serve;
+use ringd_tls::TlsContext;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The paths of a member's directories and TLS files.
 #[derive(Debug)]
-pub(crate) struct MemberFiles {
+pub struct MemberFiles {
     data_directory: PathBuf,
     wal_directory: PathBuf,
     forces_new_cluster: bool,
@@ -40,7 +40,7 @@ pub(crate) struct VolumeUsage {
 }
 
 impl MemberFiles {
-    pub(crate) fn new(config: &Config) -> MemberFiles {
+    pub fn new(config: &Config) -> MemberFiles {
         // Loading a self-signed certificate would generate it.
         let is_required = |tls: &&TlsSettings| !tls.is_optional && tls.generated.is_none();
         let tls = [&config.tls.clients, &config.tls.peers].into_iter();

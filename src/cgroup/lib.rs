@@ -2,6 +2,10 @@
 //!
 //! Every ancestor of the cgroup may set a limit, so the lowest one applies.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;

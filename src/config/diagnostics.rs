@@ -3,7 +3,7 @@
 use super::log::LogRotation;
 use super::raw::RawConfig;
 use super::{ConfigError, duration, input};
-use ringd_base::limits::METRICS_PATTERNS_MAX;
+use crate::limits::METRICS_PATTERNS_MAX;
 use std::path::PathBuf;
 use std::time::Duration;
 

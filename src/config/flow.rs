@@ -3,7 +3,7 @@
 use super::raw::RawConfig;
 use super::{ConfigError, input};
 use crate::limits::{FLOW_RULES_MAX, FLOW_WEIGHT_MAX};
-use ringd_base::limits::PREFIX_BYTES_MAX;
+use ringd_keys::PREFIX_BYTES_MAX;
 
 /// The requests that a weight or a rate limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]

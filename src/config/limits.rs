@@ -18,3 +18,6 @@ pub(crate) const FLOW_WEIGHT_MAX: u32 = 100;
 
 /// bcrypt ignores the bytes of a password beyond this length.
 pub const PASSWORD_MAX_BYTES: usize = 72;
+
+/// The most patterns in `--metrics-prefixes`.
+pub(crate) const METRICS_PATTERNS_MAX: usize = 32;

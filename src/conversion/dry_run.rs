@@ -6,7 +6,7 @@ use super::files::unless_absent;
 use super::import::{EtcdMember, PREALLOCATED_SEGMENTS, check_empty_database};
 use super::rehearsal::{StoreEstimate, rehearse};
 use super::{checks, switch};
-use crate::limits::conversion::LOCK_RETRY_INTERVAL;
+use crate::limits::LOCK_RETRY_INTERVAL;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::backend::{Row, names};

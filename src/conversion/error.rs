@@ -1,7 +1,7 @@
 //! Errors of etcd data imports and exports.
 
-use crate::log_core::boot::BootError;
-use ringd_base::io::disk::DiskError;
+use ringd_disk::disk::DiskError;
+use ringd_log_core::boot::BootError;
 use ringd_state_machine::state::backend::EtcdDbImportError;
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::bbolt::ReadError;

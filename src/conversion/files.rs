@@ -1,10 +1,10 @@
 //! Blocking file operations on the disk interface, with errors that name the path.
 
 use super::error::{ConversionError, failed};
-use crate::limits::conversion::WRITE_BYTES;
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
-use ringd_base::io::file_system::{FileStatus, FileSystem};
+use crate::limits::WRITE_BYTES;
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::file_system::{FileStatus, FileSystem};
 use ringd_storage::bbolt::FileByteSource;
 use std::io::{self, Read, Write};
 use std::mem;

@@ -5,9 +5,15 @@
 //! after any restart. The new files are built beside the old ones, and `switch` exchanges them so that a crash at any
 //! point leaves one complete state. `docs/reference/import.md` describes the states of a directory.
 //!
-//! Everything here blocks, and reaches files only through `io::file_system`, so that it also runs on the simulated
+//! Everything here blocks, and reaches files only through `disk::file_system`, so that it also runs on the simulated
 //! disk. The caller holds ringd's lock on the data directory.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
+pub mod backup_hash;
 mod checks;
 mod directories;
 mod dry_run;
@@ -17,6 +23,7 @@ mod etcd_wal;
 mod export;
 mod files;
 mod import;
+pub mod limits;
 mod membership;
 mod membership_log;
 mod origin;

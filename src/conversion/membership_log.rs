@@ -11,16 +11,16 @@
 
 use super::error::MembershipError;
 use super::etcd_database::EtcdDatabaseMetadata;
-use crate::consensus::convert::kind;
-use crate::limits::conversion::MEMBERSHIP_CANDIDATES_MAX;
+use crate::limits::MEMBERSHIP_CANDIDATES_MAX;
 use raft::eraftpb::{ConfChange, EntryType};
-use ringd_base::bounded;
+use ringd_log_core::consensus::convert::kind;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_proto::membershippb::ClusterMemberAttrSetRequest;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::legacy::V2Store;
 use ringd_state_machine::state::members::Member;
 use ringd_storage::wal::{ConfState, Entry};
+use ringd_wire_format::bounded;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 

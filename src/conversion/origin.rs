@@ -2,8 +2,8 @@
 
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
-use crate::limits::conversion::JSON_FILE_BYTES_MAX;
-use ringd_base::io::file_system::FileSystem;
+use crate::limits::JSON_FILE_BYTES_MAX;
+use ringd_disk::file_system::FileSystem;
 use ringd_state_machine::state::version::MinorVersion;
 use serde::{Deserialize, Serialize};
 use std::path::Path;

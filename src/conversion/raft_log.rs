@@ -7,7 +7,7 @@
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, failed};
 use raft::eraftpb::EntryType;
-use ringd_base::io::buffer::ALIGNMENT;
+use ringd_disk::buffer::ALIGNMENT;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::version::MinorVersion;

@@ -2,8 +2,8 @@
 
 use super::directories::SnapAndWalDirs;
 use super::error::ConversionError;
-use crate::log_core::boot::database::has_files_of_ringd;
-use ringd_base::io::file_system::FileSystem;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::boot::database::has_files_of_ringd;
 use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "saved-";

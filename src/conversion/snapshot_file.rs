@@ -3,12 +3,12 @@
 
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
-use crate::limits::conversion::SNAPSHOT_FILE_BYTES_MAX;
+use crate::limits::SNAPSHOT_FILE_BYTES_MAX;
 use prost::Message;
-use ringd_base::bounded;
 use ringd_state_machine::state::legacy::{self, V2Store};
 use ringd_state_machine::state::members::Members;
 use ringd_storage::wal::{ConfState, Snapshot};
+use ringd_wire_format::bounded;
 use std::path::{Path, PathBuf};
 
 /// `snappb.Snapshot`.

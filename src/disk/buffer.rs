@@ -1,6 +1,6 @@
 //! A byte buffer aligned for O_DIRECT.
 
-use crate::tally::{DISK_BUFFERS, Tallied};
+use ringd_memory::tally::{DISK_BUFFERS, Tallied};
 use std::ops::{Deref, DerefMut};
 
 /// Alignment of address, offset and length for O_DIRECT. A device that needs more gets buffered I/O.

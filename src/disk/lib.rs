@@ -4,11 +4,15 @@
 //! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
 //! implementations are in `reactor`; `memory` is for tools and tests, and `faulty` needs the feature `testing`.
 //! `file_system` provides disks to blocking, multi-threaded jobs.
-//! `crc` and `ordered_slab` are utilities for the modules above.
+//! `crc` has the checksums of what is stored.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
 
 pub mod buffer;
-pub mod corruption;
 pub mod crc;
+pub mod damage;
 pub mod disk;
 #[cfg(any(test, feature = "testing"))]
 pub mod faulty;
@@ -16,5 +20,4 @@ pub mod file_system;
 #[cfg(any(test, feature = "testing"))]
 pub mod medium;
 pub mod memory;
-pub mod ordered_slab;
 pub mod volume;

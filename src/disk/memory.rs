@@ -47,8 +47,8 @@ impl Disk for MemoryDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::buffer::AlignedBuffer;
-    use crate::io::disk::{DiskOpOutcome, OpenMode};
+    use crate::buffer::AlignedBuffer;
+    use crate::disk::{DiskOpOutcome, OpenMode};
     use std::path::Path;
 
     #[test]

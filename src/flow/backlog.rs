@@ -9,8 +9,8 @@
 
 use super::policy::Flow;
 use crate::limits::API_WAITING_BYTES;
+use crate::limits::CONNECTION_BYTES_MAX;
 use crate::limits::{CALL_COST_BYTES, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES};
-use ringd_base::limits::HTTP_CONNECTION_WINDOW;
 use rustc_hash::FxHashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -211,7 +211,7 @@ impl<C> WriteBacklog<C> {
     /// Whether the backlog is below the higher limit that applies while the log is slow. That limit has space for all
     /// that one connection can have sent.
     fn may_read_ahead(&self) -> bool {
-        let bytes = (self.bytes_max() / 2).max(self.limits.bytes + HTTP_CONNECTION_WINDOW as usize);
+        let bytes = (self.bytes_max() / 2).max(self.limits.bytes + CONNECTION_BYTES_MAX);
         self.count < self.shared_count.part_of(2 * self.limits.count) && self.bytes < self.shared_bytes.part_of(bytes)
     }
 

@@ -61,7 +61,7 @@
 //! * `reactor::serve::executor` shares a serve core's CPU time through fair queues. It reads connections for 0.5 ms in
 //!   each loop iteration. Long tasks get a quarter of the other tasks' time, and all idle time.
 //! * `mvcc::watch` shares the catching up of unsynced watches through a fair queue, and reports the [`WatchPressure`].
-//! * `net::uploads` makes large requests take turns while the backlog is nearly full or their memory is scarce.
+//! * `grpc_server::uploads` makes large requests take turns while the backlog is nearly full or their memory is scarce.
 //!
 //! # Tests
 //!

@@ -1,6 +1,5 @@
 //! The bounds and the shared constants of flow control. The write window's target latency is set in `window`.
 
-use ringd_base::limits::WAL_SLOW_BATCH_BYTES_MAX;
 use std::time::Duration;
 
 /// The most proposals of a member that may wait to be applied.
@@ -20,7 +19,7 @@ pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// The largest size of the write window.
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
 /// The most that is in flight while the log completes no write: the WAL batch that is being written, and the next one.
-pub(crate) const WINDOW_SILENCE_BYTES_MAX: u64 = 2 * WAL_SLOW_BATCH_BYTES_MAX as u64;
+pub const WINDOW_SILENCE_BYTES_MAX: u64 = 64 << 20;
 /// Once the queued writes take this much memory, further writes of flows that already have a queued write are refused.
 pub(crate) const WRITE_QUEUE_BYTES_MAX: u64 = 2 * API_WAITING_BYTES as u64;
 
@@ -38,3 +37,6 @@ pub const LOAD_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const BACKGROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < SLOW_LOG_LATENCY.as_millis() / 2);
+
+/// The most that one client connection can have sent before it is told to wait.
+pub const CONNECTION_BYTES_MAX: usize = 4 << 20;

@@ -1,8 +1,8 @@
 //! Assigns requests to flows, and applies the operator's weights and rate limits.
 
-use ringd_base::limits::PREFIX_BYTES_MAX;
-use ringd_base::metrics::matched_prefix;
 use ringd_config::flow::{FlowConfig, FlowSelector, Rate};
+use ringd_keys::PREFIX_BYTES_MAX;
+use ringd_keys::matched_prefix;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -6,8 +6,8 @@ use crate::background::BUSY_BYTES_PER_SECOND;
 use crate::backlog::CORE_WRITES_PART;
 use crate::limits::{CALL_COST_BYTES, LOAD_INTERVAL, SLOW_LOG_LATENCY, WINDOW_SILENCE_BYTES_MAX};
 use crate::window::{WINDOW_LIGHT_QUEUE_DELAY, WINDOW_QUEUE_DELAY};
-use ringd_base::io::medium::SeededRng;
 use ringd_config::flow::{FlowConfig, FlowSelector, Rate};
+use ringd_disk::medium::SeededRng;
 use std::collections::VecDeque;
 use std::time::Duration;
 

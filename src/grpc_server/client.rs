@@ -7,9 +7,9 @@ use super::local::InProcessGrpcCall;
 use super::local_calls::InProcessResponsePart;
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::bounded;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::HeaderList;
+use ringd_wire_format::bounded;
 use std::marker::PhantomData;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId};
 use super::table::Net;
-use crate::reactor::serve::SocketStream;
 use bytes::Bytes;
+use ringd_reactor::serve::SocketStream;
 use ringd_rpc::grpc::{Request, Status};
 use ringd_rpc::http::http1;
 use std::net::Shutdown;
@@ -111,7 +111,7 @@ pub trait RequestHandler: 'static {
     }
 
     /// Called once per event loop iteration, after all runnable tasks: the time to send batched work to other threads.
-    /// Output sent through `net` here is still flushed in this iteration.
+    /// Output sent through `grpc_server` here is still flushed in this iteration.
     fn iteration_end(&mut self, net: &mut Net);
 
     /// The server is shutting down. Finish the calls that would not complete by themselves. Calls that clients have

@@ -9,8 +9,8 @@
 //! * When the share is exceeded, connections of the client that holds the most are closed. So there is always room for
 //!   a new connection, such as a probe's.
 
-use crate::limits::holdings::{CALLS_FREE_PART, CLOSING_FREE_PART, ENDLESS_FREE_PART, ORDINARY_CONNECTION_PART};
-use ringd_base::memory::{Account, Class, Pool};
+use crate::limits::{CALLS_FREE_PART, CLOSING_FREE_PART, ENDLESS_FREE_PART, ORDINARY_CONNECTION_PART};
+use ringd_memory::pool::{Account, Class, Pool};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::IpAddr;
@@ -180,7 +180,7 @@ pub(super) fn to_close<T>(holders: impl Iterator<Item = Holder<T>>, mut excess: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd_base::memory::PoolBounds;
+    use ringd_memory::pool::PoolBounds;
 
     const MIB: usize = 1 << 20;
 

@@ -12,6 +12,10 @@
 //! The protocol is detected from the first bytes: HTTP/2 goes to gRPC and anything else to HTTP/1.1, if the listener
 //! allows it.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
 mod client;
 mod connection;
 mod connections;
@@ -19,6 +23,7 @@ mod driver;
 mod handler;
 mod holdings;
 mod ids;
+pub mod limits;
 mod local;
 mod local_calls;
 mod local_events;

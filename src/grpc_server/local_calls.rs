@@ -4,8 +4,8 @@
 use super::holdings::Charge;
 use super::ids::{Call, ConnectionKey, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
-use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::SendError;
 use ringd_rpc::limits::HTTP_STREAM_QUEUE_BYTES;

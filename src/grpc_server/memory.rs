@@ -19,9 +19,9 @@
 
 use super::ids::Call;
 use super::options::ConnectionOptions;
-use crate::limits::flow::{DEFERRED_UPLOADS_BYTES_MAX, UPLOADS_BYTES_MAX};
-use crate::reactor::allocator::{self, WorkBurstEndDetector};
-use ringd_base::memory::{Account, Class};
+use crate::limits::{DEFERRED_UPLOADS_BYTES_MAX, UPLOADS_BYTES_MAX};
+use ringd_memory::pool::{Account, Class};
+use ringd_reactor::allocator::{self, WorkBurstEndDetector};
 use ringd_rpc::limits::HTTP_CONNECTION_QUEUE_BYTES;
 use rustc_hash::FxHashSet;
 use std::cell::Cell;

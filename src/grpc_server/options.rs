@@ -1,9 +1,9 @@
 //! Settings for client connections and their listeners.
 
-use crate::tls::{Acceptor, offered_protocols};
-use ringd_base::memory::Pool;
+use ringd_memory::pool::Pool;
 use ringd_rpc::grpc;
 use ringd_rpc::http;
+use ringd_tls::{Acceptor, offered_protocols};
 use std::sync::Arc;
 use std::time::Duration;
 

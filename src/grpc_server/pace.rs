@@ -1,6 +1,6 @@
 //! Tells slow uploaders from fast ones, by how long the server waits for the rest of their requests.
 
-use crate::limits::flow::UPLOAD_FAST_BYTES;
+use crate::limits::UPLOAD_FAST_BYTES;
 use std::time::Duration;
 
 /// A connection is slow if it takes longer than this to send [`UPLOAD_FAST_BYTES`] of its requests.

@@ -1,7 +1,7 @@
 //! HTTP/2 requests that are not gRPC calls. The handler sees them like HTTP/1.1 requests.
 
-use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc::CallId;
 use ringd_rpc::http::http1::{Request, ResponseError};
 use ringd_rpc::http::{Connection, ErrorCode, Event, HeaderField, SendError};

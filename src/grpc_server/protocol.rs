@@ -1,6 +1,6 @@
 //! A common interface over a connection's protocol state machines, for the driver.
 
-use crate::reactor::serve::Notify;
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc;
 use ringd_rpc::http::{self, ZeroCopyPayloads, http1};
 use std::rc::Rc;

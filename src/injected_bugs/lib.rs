@@ -1,12 +1,16 @@
 //! Bugs that tests inject, to show that their checks detect them. Without the feature `testing`, [`is_injected`] is the
-//! constant `false`, and nothing else of this module exists.
+//! constant `false`, and nothing else of this crate exists.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
 
 /// Whether the named [`ServerBug`] is injected into the calling thread.
 #[cfg(feature = "testing")]
 #[macro_export]
 macro_rules! is_injected {
     ($bug:ident) => {
-        $crate::injected_bug::injected() == Some($crate::injected_bug::ServerBug::$bug)
+        $crate::injected() == Some($crate::ServerBug::$bug)
     };
 }
 
@@ -17,8 +21,6 @@ macro_rules! is_injected {
         cfg!(any())
     };
 }
-
-pub use is_injected;
 
 /// A broken safety rule.
 #[cfg(feature = "testing")]

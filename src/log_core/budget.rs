@@ -5,11 +5,11 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
     SERVE_CORE_CACHE_BYTES, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use crate::log_core::memory::{INDEX_SIXTEENTHS, MemoryLimits};
-use ringd_base::cgroup::MemoryLimitFiles;
-use ringd_base::memory::{Class, Pool, PoolBounds};
+use crate::memory::{INDEX_SIXTEENTHS, MemoryLimits};
+use ringd_cgroup::MemoryLimitFiles;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_config::{self as config, CompressionConfig, Config, ConfigError, ResourceConfig};
+use ringd_memory::pool::{Class, Pool, PoolBounds};
 use ringd_storage::limits::pages::DICTIONARIES_BYTES;
 use ringd_storage::pages::CompressionOptions;
 use std::sync::Arc;

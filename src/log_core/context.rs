@@ -1,11 +1,11 @@
 //! The state that the log core's groups share.
 
 use crate::consensus::replica::Replica;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::replies::Replies;
-use crate::log_core::replication::outgoing::PeerTransportCommands;
-use crate::log_core::replication::ticker::RaftTickSchedule;
-use crate::log_core::storage::views::ViewPublisher;
+use crate::counters::LogCoreCounters;
+use crate::mailbox::replies::Replies;
+use crate::replication::outgoing::PeerTransportCommands;
+use crate::replication::ticker::RaftTickSchedule;
+use crate::storage::views::ViewPublisher;
 use ringd_state_machine::state::State;
 
 /// The raft log, the state built from it, and the output to the serve cores and the peers.

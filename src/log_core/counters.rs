@@ -1,7 +1,7 @@
 //! The log core's counters for the metrics. Other threads get a copy in the `Status` reply.
 
 use crate::consensus::group_commit::{WalGroupCommitStats, disk_times};
-use ringd_base::metrics::{Histogram, exponential};
+use ringd_metrics::{Histogram, exponential};
 use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
 use ringd_state_machine::state::outcome::{ApplyResponse, Outcome, TxnOperationOutcome, TxnOutcome};
 use std::collections::BTreeMap;

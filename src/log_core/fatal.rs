@@ -1,9 +1,9 @@
 //! Errors that stop the log core.
 
 use crate::consensus::start::ReplicaError;
-use ringd_base::io::corruption::REMEDY;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_storage::pages::{FatalStoreError, ReadFailure};
+use ringd_storage::remedy::REMEDY;
 
 /// Why the log core stops. The process exits, except where a variant restarts it. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ pub enum PageFileLoadError {
         /// The page's byte offset.
         offset: u64,
         /// The I/O error.
-        source: ringd_base::io::disk::DiskError,
+        source: ringd_disk::disk::DiskError,
     },
     /// The key index refers to a revision that the page store does not have.
     #[error("the key-value at {0:?} is in the key index but missing from the page file")]

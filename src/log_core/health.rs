@@ -5,19 +5,19 @@
 
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::context::LogContext;
+use crate::fatal::FatalError;
 use crate::limits::shutdown_commit_time;
-use crate::log_core::context::LogContext;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::mailbox::profile::Impairment;
-use crate::log_core::membership::removal::SelfRemovalTracker;
-use crate::log_core::options::Options;
-use crate::log_core::repair::{RepairEvent, Repairer};
-use crate::log_core::replication::connectivity::ConnectedPeers;
-use crate::log_core::replication::incoming::{RaftMessageValidator, admit};
-use crate::log_core::snapshots::install::{SnapshotFacts, SnapshotInstall};
+use crate::mailbox::profile::Impairment;
+use crate::membership::removal::SelfRemovalTracker;
+use crate::options::Options;
 use crate::peer_protocol::messages::{
     ReceivedSnapshot, SnapshotInstallDecision, SnapshotRefusal, SnapshotStagingResult,
 };
+use crate::repair::{RepairEvent, Repairer};
+use crate::replication::connectivity::ConnectedPeers;
+use crate::replication::incoming::{RaftMessageValidator, admit};
+use crate::snapshots::install::{SnapshotFacts, SnapshotInstall};
 use raft::eraftpb::{Entry, EntryType, Message};
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::auth;

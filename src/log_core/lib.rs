@@ -13,19 +13,31 @@
 //!
 //! `mailbox` is the interface to the serve cores, and `crate::peer_protocol::messages` that to the peer transport.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
 mod apply;
+pub mod assembly;
 pub mod boot;
+pub mod budget;
 mod checkpoint;
+pub mod consensus;
 mod context;
 pub mod core;
 pub mod counters;
 mod fatal;
 mod health;
 mod leases;
+pub mod limits;
+#[cfg(any(test, feature = "testing"))]
+pub mod logged;
 pub mod mailbox;
 mod membership;
 pub mod memory;
 mod options;
+pub mod peer_protocol;
 pub mod repair;
 mod replication;
 mod requests;

@@ -5,7 +5,7 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
     RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use ringd_base::memory::{Class, PoolBounds};
+use ringd_memory::pool::{Class, PoolBounds};
 use ringd_proto::texts::INDEX_FULL;
 use ringd_storage::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES};
 use ringd_storage::pages::CacheUsage;

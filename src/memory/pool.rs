@@ -2,7 +2,7 @@
 //!
 //! Each [`Class`] is guaranteed its floor, and may grow to its ceiling into whatever the others do not hold. The caches
 //! stay out of the way of every class that is growing, so such a class waits at most until the log core has evicted.
-//! Nobody is notified when a limit rises: a thread that waits for memory polls. The engine's `budget` derives the
+//! Nobody is notified when a limit rises: a thread that waits for memory polls. `log_core::budget` derives the
 //! bounds, and owns a member's only pool.
 
 use std::sync::Arc;

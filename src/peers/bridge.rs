@@ -8,15 +8,15 @@ use super::snapshots::install::SnapshotInstaller;
 use super::snapshots::native::routes;
 use super::snapshots::native::transfers::NativeSnapshots;
 use super::snapshots::send;
-use crate::peers::transport::counters::TransportMetrics;
-use crate::peers::transport::identity::{LocalMemberIdentity, SourceMember};
-use crate::peers::transport::streams::LentStream;
-use crate::peers::transport::{LocalFuture, PeerClient, PeerMessageSink, SnapshotBody, Transport};
+use crate::transport::counters::TransportMetrics;
+use crate::transport::identity::{LocalMemberIdentity, SourceMember};
+use crate::transport::streams::LentStream;
+use crate::transport::{LocalFuture, PeerClient, PeerMessageSink, SnapshotBody, Transport};
 use raft::eraftpb::Message;
-use ringd_engine::limits::snapshots::SNAPSHOT_CACHE_BYTES;
-use ringd_engine::peer_protocol::messages::{HashRequest, TransportCommand, TransportEvent};
-use ringd_runtime::reactor::mailbox::{Receiver, Sender};
-use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_log_core::limits::snapshots::SNAPSHOT_CACHE_BYTES;
+use ringd_log_core::peer_protocol::messages::{HashRequest, TransportCommand, TransportEvent};
+use ringd_reactor::mailbox::{Receiver, Sender};
+use ringd_reactor::serve::{self, PageFileReader};
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::features::FeatureSet;
 use ringd_storage::pages::CompressionOptions;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 128 << 20;
 
 /// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the log core.
-pub(crate) struct TransportMailboxEnds {
+pub struct TransportMailboxEnds {
     /// Sends transport events to the log core.
     pub events: Sender<PeerInput, 1>,
     /// Receives commands from the log core.
@@ -37,7 +37,7 @@ pub(crate) struct TransportMailboxEnds {
 }
 
 /// The running peer transport and its link to the log core.
-pub(crate) struct RaftTransportBridge {
+pub struct RaftTransportBridge {
     transport: Transport,
     commands: Receiver<TransportCommand, 1>,
     link: Rc<LogCoreLink>,
@@ -101,7 +101,7 @@ impl RaftTransportBridge {
     /// Starts the peer transport on the calling thread.
     ///
     /// Snapshots are sent from `page_file` and received into its directory.
-    pub(crate) fn start(
+    pub fn start(
         local: LocalMemberIdentity,
         counters: Arc<TransportMetrics>,
         mailboxes: TransportMailboxEnds,
@@ -133,18 +133,18 @@ impl RaftTransportBridge {
     }
 
     /// The transport, which serves incoming peer connections.
-    pub(crate) fn transport(&self) -> &Transport {
+    pub fn transport(&self) -> &Transport {
         &self.transport
     }
 
     /// Whether commands from the log core are waiting.
-    pub(crate) fn has_commands(&mut self) -> bool {
+    pub fn has_commands(&mut self) -> bool {
         !self.commands.is_empty()
     }
 
     /// Executes the commands that the log core has queued for the peer transport. Hashing needs the API's readers, so
     /// that is left to `compare_hashes`.
-    pub(crate) fn work(&mut self, compare_hashes: impl Fn(HashRequest, Vec<SourceMember>)) {
+    pub fn work(&mut self, compare_hashes: impl Fn(HashRequest, Vec<SourceMember>)) {
         self.link.flush_backlog();
         while let Some(command) = self.commands.pop() {
             match command {
@@ -203,7 +203,7 @@ impl RaftTransportBridge {
     }
 
     /// Closes all peer connections.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.transport.stop();
     }
 }

@@ -7,12 +7,18 @@
 //! * [`repair`] fetches a snapshot or a value from healthy peers when this member's data is corrupt or in doubt.
 //! * [`startup`] sends requests and handles connections before this member serves.
 //!
-//! The encodings and the validation of raft messages are in the engine (`peer_protocol`), where the simulation uses
+//! The encodings and the validation of raft messages are in `log_core::peer_protocol`, where the simulation uses
 //! them. The peer endpoints that read the store, such as those for hashes and leases, are in `api`.
 
-pub(crate) mod bridge;
-pub(crate) mod link;
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
+pub mod bridge;
+pub mod limits;
+pub mod link;
 pub mod repair;
 pub mod snapshots;
-pub(crate) mod startup;
+pub mod startup;
 pub mod transport;

@@ -1,14 +1,14 @@
 //! The sending end of the mailbox from the peer transport to the log core.
 
 use crate::limits::PEER_LANE;
-use crate::peers::transport::streams::LentStream;
-use ringd_engine::peer_protocol::messages::TransportEvent;
-use ringd_runtime::reactor::mailbox::{SendError, Sender};
+use crate::transport::streams::LentStream;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
+use ringd_reactor::mailbox::{SendError, Sender};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
 /// What the peer transport sends to the log core.
-pub(crate) enum PeerInput {
+pub enum PeerInput {
     Event(TransportEvent),
     Stream(LentStream),
 }

@@ -10,7 +10,7 @@ use super::mailbox::{self, SendError};
 use super::placement::{PEER_CORE, Planner};
 use super::{Doorbell, ListenSocket, start};
 use crate::limits::{ACCEPTED_QUEUE, DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 use ringd_config::PlacementPolicy;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -87,8 +87,8 @@ pub struct AcceptorThread {
 impl AcceptorThread {
     /// Starts accepting from `listeners`, for all `targets` in turn. `doorbell` wakes the acceptor thread, and must be
     /// the one given to `targets`.
-    #[cfg(test)]
-    pub(crate) fn start(
+    #[cfg(any(test, feature = "testing"))]
+    pub fn start(
         listeners: Vec<(ListenSocket, ConnectionPlacement)>,
         targets: Vec<ConnectionTargetCore>,
         doorbell: &Doorbell,

@@ -5,8 +5,8 @@ use super::activity::ThreadActivity;
 use super::activity::progress::Progress;
 use super::placement::{CoreSample, PlannedMove, Planner};
 use crate::limits::placement::MOVE_POLL_INTERVAL;
-use ringd_base::metrics::Cell;
 use ringd_config::PlacementPolicy;
+use ringd_metrics::Cell;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 

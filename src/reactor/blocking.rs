@@ -1,10 +1,10 @@
 //! Blocking connections with a deadline, for threads without a reactor: those of startup, the span exporter and the
 //! gateway. A serve core or the log core must not use them.
 
-use crate::reactor::lookup;
-use crate::reactor::socket::connect_any;
-use crate::tls::TlsContext;
+use crate::lookup;
+use crate::socket::connect_any;
 use ringd_config::values::NetAddress;
+use ringd_tls::TlsContext;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};

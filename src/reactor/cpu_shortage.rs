@@ -42,7 +42,7 @@ impl CpuShortageMeter {
     pub fn of_this_thread() -> CpuShortageMeter {
         CpuShortageMeter {
             statistics: File::open("/proc/thread-self/schedstat").ok(),
-            quota: ringd_base::cgroup::cpu_quota(),
+            quota: ringd_cgroup::cpu_quota(),
             previous: Sample::default(),
         }
     }

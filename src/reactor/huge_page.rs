@@ -3,12 +3,10 @@
 //! A direct write from ordinary memory has a scatter-gather segment for every 4 KiB page. A virtual disk handles each
 //! segment separately, and a long write can exceed the device's segment limit and be split. A huge page is one segment.
 
-use ringd_base::io::buffer::AlignedBuffer;
+use ringd_disk::buffer::AlignedBuffer;
 
 /// The size of a transparent huge page on x86-64, and on arm64 with 4 KiB pages.
-const HUGE_PAGE_BYTES: usize = 2 << 20;
-// The WAL keeps a buffer of this size for its next batch.
-const _: () = assert!(HUGE_PAGE_BYTES <= ringd_base::limits::WAL_SPARE_BUFFER_BYTES_MAX);
+pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// A zeroed buffer of 2 MiB, in a huge page if the kernel has one and in ordinary pages otherwise. The page fault can
 /// take milliseconds, so call this at startup.
@@ -38,7 +36,7 @@ pub fn buffer() -> AlignedBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd_base::io::buffer::is_zero;
+    use ringd_disk::buffer::is_zero;
 
     #[test]
     fn buffer_is_zeroed_and_covers_exactly_one_huge_page() {

@@ -4,10 +4,14 @@
 //! loop iteration enters the kernel once, through the *I/O driver* that [`start`] has chosen: io_uring, or epoll and
 //! helper threads. Cores send each other messages through [`mailbox`]es, and wake each other through a [`Doorbell`].
 //!
-//! * [`disk`] has the real disks behind `io::disk`, and [`socket`] and [`lookup`] have listening sockets and DNS.
+//! * [`disk`] has the real disks behind `disk::disk`, and [`socket`] and [`lookup`] have listening sockets and DNS.
 //! * [`accept`] hands new connections to the serve cores, which [`placement`] chooses and [`balancer`] samples.
 //! * [`roles`] assigns CPUs to the cores, and [`allocator`] returns free memory to the OS.
 //! * [`activity`] and [`stall`] show a core that is slow or stuck.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(clippy::unwrap_used)]
+#![warn(unreachable_pub)]
 
 mod doorbell;
 mod eventfd;
@@ -20,9 +24,11 @@ pub mod accept;
 pub mod activity;
 pub mod allocator;
 pub mod balancer;
+pub mod blocking;
 pub mod cpu_shortage;
 pub mod disk;
 pub mod huge_page;
+pub mod limits;
 pub mod log;
 pub mod lookup;
 pub mod mailbox;

@@ -9,7 +9,7 @@ use super::roles::CpuSet;
 use super::socket_waits::SocketWait;
 use super::{Doorbell, stall, start};
 use crate::limits::{LOG_RING_ENTRIES, STALL_REPORT};
-use ringd_base::io::disk::{Disk, DiskCompletion, Operation};
+use ringd_disk::disk::{Disk, DiskCompletion, Operation};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -183,10 +183,10 @@ impl LogReactor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::mailbox::mailbox;
-    use crate::reactor::test_support::has_io_uring;
-    use ringd_base::io::buffer::AlignedBuffer;
-    use ringd_base::io::disk::OpenMode;
+    use crate::mailbox::mailbox;
+    use crate::test_support::has_io_uring;
+    use ringd_disk::buffer::AlignedBuffer;
+    use ringd_disk::disk::OpenMode;
     use std::thread;
 
     /// Neither the time before the first iteration nor back-to-back iterations count as one long iteration.

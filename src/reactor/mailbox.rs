@@ -10,7 +10,7 @@
 use super::doorbell::Doorbell;
 use super::spsc;
 use super::sync::{AtomicBool, Ordering, fence};
-use ringd_base::metrics::Cell;
+use ringd_metrics::Cell;
 use std::fmt;
 use std::sync::{Arc, Weak};
 

@@ -193,7 +193,7 @@ impl Planner {
 }
 
 /// Chooses the connections that leave a core, given all of them with their recent work.
-pub(crate) fn choose<K: Copy>(
+pub fn choose<K: Copy>(
     selection: Selection,
     mut connections: Vec<(K, usize)>,
     mut can_move: impl FnMut(K) -> bool,

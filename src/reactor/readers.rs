@@ -6,7 +6,7 @@
 
 use super::Doorbell;
 use super::disk::{OpenFile, read_at};
-use ringd_base::io::buffer::AlignedBuffer;
+use ringd_disk::buffer::AlignedBuffer;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -162,9 +162,9 @@ impl FileReaderThreadPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::disk::open;
-    use ringd_base::io::buffer::ALIGNMENT;
-    use ringd_base::io::disk::OpenMode;
+    use crate::disk::open;
+    use ringd_disk::buffer::ALIGNMENT;
+    use ringd_disk::disk::OpenMode;
     use std::time::Duration;
 
     /// Each read is either cancelled or reported with its own bytes, and the per-thread queues stay bounded.

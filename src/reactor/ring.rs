@@ -141,8 +141,8 @@ pub(super) fn bytes(entries: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::eventfd::EventFd;
-    use crate::reactor::test_support::has_io_uring;
+    use crate::eventfd::EventFd;
+    use crate::test_support::has_io_uring;
     use io_uring::opcode;
     use std::os::fd::AsRawFd;
 

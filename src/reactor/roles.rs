@@ -5,7 +5,6 @@
 //! process. A mask does not show that: all members on a machine, or all pods in a node's shared pool, have the same.
 
 use crate::limits::{CORES_DEFAULT_MAX, CORES_UNPINNED_MAX};
-use ringd_base::cgroup;
 use ringd_config::cpu_list;
 use std::fmt;
 
@@ -162,7 +161,7 @@ impl AvailableCpus {
     /// Reads the affinity mask and the cgroup quota.
     pub fn of_this_process() -> std::io::Result<AvailableCpus> {
         let cpus = CpuSet::of_this_thread()?.cpus();
-        let quota = cgroup::cpu_quota();
+        let quota = ringd_cgroup::cpu_quota();
         let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
         let isolated = cpu_list::parse(isolated.trim()).unwrap_or_default();
         Ok(AvailableCpus {

@@ -168,7 +168,7 @@ fn raise(resource: libc::__rlimit_resource_t) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::test_support::has_io_uring;
+    use crate::test_support::has_io_uring;
 
     #[test]
     fn epoll_is_always_available() {

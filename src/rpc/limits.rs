@@ -4,6 +4,8 @@ use std::time::Duration;
 
 // Limits of each HTTP connection (`http`).
 
+/// Receive window of a connection, in bytes.
+pub const HTTP_CONNECTION_WINDOW: u32 = 4 << 20;
 /// Largest frame payload the server accepts (SETTINGS_MAX_FRAME_SIZE), in bytes.
 pub(crate) const HTTP_FRAME_BYTES: usize = 16_384;
 /// Largest decoded header list (names + values + 32 each, RFC 9113 §6.5.2), in bytes; a call with more is refused.

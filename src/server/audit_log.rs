@@ -4,13 +4,14 @@
 
 use super::audit_refusals::{RefusalAllowance, RefusalOverflowFile};
 use super::log_file::LogFile;
-use crate::api::core::observers::audit::{AuditCounters, Auditor};
-use crate::api::core::observers::audit_record::AuditRecord;
-use crate::limits::diagnostics::{AUDIT_BATCH_BYTES, AUDIT_MAILBOX};
+use crate::limits::AUDIT_BATCH_BYTES;
+use ringd_api::core::observers::audit::{AuditCounters, Auditor};
+use ringd_api::core::observers::audit_record::AuditRecord;
+use ringd_api::limits::diagnostics::AUDIT_MAILBOX;
 use ringd_config::diagnostics::AuditConfig;
+use ringd_reactor::Doorbell;
+use ringd_reactor::mailbox::{Receiver, mailbox};
 use ringd_rpc::http::date::timestamp;
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -5,14 +5,15 @@
 
 use super::{ServerError, discovery};
 use crate::limits::client::JOIN_TIMEOUT;
-use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT, VERSION_MONITOR_POLL_INTERVAL};
-use crate::peers::startup::client::{StartupClient, StartupRequestError};
+use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
+use ringd_api::limits::VERSION_MONITOR_POLL_INTERVAL;
 use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::urls::{Resolve, are_same_member};
-use ringd_engine::consensus::replica::Identity;
-use ringd_runtime::reactor::lookup::dns::Resolver;
-use ringd_runtime::reactor::lookup::retry_unresolved;
+use ringd_log_core::consensus::replica::Identity;
+use ringd_peers::startup::client::{StartupClient, StartupRequestError};
+use ringd_reactor::lookup::dns::Resolver;
+use ringd_reactor::lookup::retry_unresolved;
 use ringd_state_machine::state::identity::{cluster_id, member_id};
 use ringd_state_machine::state::members::{Member, initial_members};
 use ringd_state_machine::state::version::{self, MinorVersion};
@@ -343,7 +344,7 @@ fn fetch_members(url: &str, client: &StartupClient, timeout: Duration) -> Result
 mod tests {
     use super::*;
     use ringd_config::parse;
-    use ringd_runtime::tls::TlsContext;
+    use ringd_tls::TlsContext;
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
 

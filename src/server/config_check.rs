@@ -3,18 +3,18 @@
 use super::resources::{check_listen_addresses, warn_of_foreign_addresses};
 use super::security::TlsContexts;
 use super::{ServerError, peer_certificates, preflight, requested_driver, root_password, system};
-use crate::api::auth::jwt;
+use ringd_api::auth::jwt;
 use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::log::LogOutput;
-use ringd_engine::budget::MemoryBudget;
-use ringd_engine::conversion::{self, SnapAndWalDirs};
-use ringd_runtime::backup_hash;
-use ringd_runtime::reactor::disk::OsFileSystem;
-use ringd_runtime::reactor::lookup::retry_unresolved;
-use ringd_runtime::reactor::roles::{AvailableCpus, assign};
-use ringd_runtime::reactor::start::choose;
-use ringd_runtime::tls::{TlsContext, check_validity};
+use ringd_conversion::SnapAndWalDirs;
+use ringd_conversion::backup_hash;
+use ringd_log_core::budget::MemoryBudget;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::lookup::retry_unresolved;
+use ringd_reactor::roles::{AvailableCpus, assign};
+use ringd_reactor::start::choose;
+use ringd_tls::{TlsContext, check_validity};
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -120,7 +120,7 @@ fn check_no_wal_is_needed(config: &Config) -> Result<(), ServerError> {
     let directories = SnapAndWalDirs::new(OsFileSystem, data, wal);
     if directories.needs_import().unwrap_or(false) {
         let compression = MemoryBudget::of(config).compression(&config.compression);
-        conversion::dry_run(&directories, compression, &mut |_, _| ControlFlow::Continue(()))?;
+        ringd_conversion::dry_run(&directories, compression, &mut |_, _| ControlFlow::Continue(()))?;
     }
     Ok(())
 }

@@ -10,46 +10,45 @@ use super::security::TlsContexts;
 use super::spans::TraceSpanExporter;
 use super::system;
 use super::thread_stats;
-use crate::api::auth::jwt::{self, KeyFiles};
-use crate::api::core::observers::audit::Auditor;
-use crate::api::core::observers::load::LoadMeasurementRequest;
-use crate::api::core::observers::spans::Tracer;
-use crate::api::core::reads::store::MvccStoreHandle;
-use crate::api::core::settings::{
-    DiagnosticsSettings, FlowSettings, HttpSettings, MemberSettings, MemorySettings, MetricsSources, PeerSettings,
-    RequestSettings, WatchSettings,
-};
-use crate::api::member_files::MemberFiles;
-use crate::api::read::memory::ReadMemoryBudget;
-use crate::api::repair::corruption::{self, CorruptionChecks};
-use crate::api::repair::initial_check;
-use crate::api::{self, ApiCore, ApiSettings, CoreHandle, PageReader};
-use crate::limits::flow::WRITES_IN_FLIGHT_MAX;
+use crate::limits::WRITES_IN_FLIGHT_MAX;
 use crate::limits::{
     CONNECTIONS_PER_CORE, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX, REPLY_MAILBOX, REQUEST_MAILBOX,
     SHUTDOWN_CONNECTIONS, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
-use crate::peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
-use crate::peers::transport::Transport;
-use crate::peers::transport::counters::TransportMetrics;
-use crate::peers::transport::identity::LocalMemberIdentity;
-use ringd_base::memory::Pool;
-use ringd_base::metrics::KeyPrefixMetrics;
+use ringd_api::auth::jwt::{self, KeyFiles};
+use ringd_api::core::observers::audit::Auditor;
+use ringd_api::core::observers::load::LoadMeasurementRequest;
+use ringd_api::core::observers::spans::Tracer;
+use ringd_api::core::reads::store::MvccStoreHandle;
+use ringd_api::core::settings::{
+    DiagnosticsSettings, FlowSettings, HttpSettings, MemberSettings, MemorySettings, MetricsSources, PeerSettings,
+    RequestSettings, WatchSettings,
+};
+use ringd_api::counters::KeyPrefixMetrics;
+use ringd_api::member_files::MemberFiles;
+use ringd_api::read::memory::ReadMemoryBudget;
+use ringd_api::repair::corruption::{self, CorruptionChecks};
+use ringd_api::repair::initial_check;
+use ringd_api::{ApiCore, ApiSettings, CoreHandle, PageReader};
 use ringd_config::diagnostics::DiagnosticsConfig;
 use ringd_config::{Config, ETCD_VERSION, PlacementPolicy};
-use ringd_engine::consensus::replica::Identity;
-use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
-use ringd_engine::log_core::boot::directory::PAGE_FILE;
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
 use ringd_flow::{FlowPolicy, WriteLimits};
+use ringd_log_core::boot::directory::PAGE_FILE;
+use ringd_log_core::consensus::replica::Identity;
+use ringd_log_core::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_log_core::mailbox::messages::{Reply, Request};
+use ringd_memory::pool::Pool;
+use ringd_peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
+use ringd_peers::transport::Transport;
+use ringd_peers::transport::counters::TransportMetrics;
+use ringd_peers::transport::identity::LocalMemberIdentity;
+use ringd_reactor::Doorbell;
+use ringd_reactor::accept::ConnectionTargetCore;
+use ringd_reactor::balancer::Balancer;
+use ringd_reactor::mailbox::{Receiver, Sender, mailbox};
+use ringd_reactor::placement::PEER_CORE;
+use ringd_reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
 use ringd_rpc::{grpc, http};
-use ringd_runtime::net;
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::accept::ConnectionTargetCore;
-use ringd_runtime::reactor::balancer::Balancer;
-use ringd_runtime::reactor::mailbox::{Receiver, Sender, mailbox};
-use ringd_runtime::reactor::placement::PEER_CORE;
-use ringd_runtime::reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::members;
 use ringd_storage::pages::CompressionOptions;
@@ -104,7 +103,7 @@ const REPLY_LANES: [usize; 3] = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT
 struct ServeCoreStartupInputs {
     number: usize,
     settings: ApiSettings,
-    net: net::ConnectionOptions,
+    net: ringd_grpc_server::ConnectionOptions,
     page_file: PathBuf,
     compression: CompressionOptions,
     cache_bytes: usize,
@@ -118,14 +117,14 @@ struct ServeCoreStartupInputs {
     corruption_checks: CorruptionChecks,
     tracer: Option<Tracer>,
     observers: Option<ObserverPorts>,
-    moves: Option<net::MovePort<ApiCore>>,
+    moves: Option<ringd_grpc_server::MovePort<ApiCore>>,
     /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
     doorbell: Doorbell,
     stop: Arc<AtomicBool>,
     /// The number of serve cores that have not closed their connections for a shutdown.
     serving: Arc<AtomicUsize>,
-    accepted: mpsc::Receiver<(ringd_runtime::reactor::accept::AcceptedReceiver, Doorbell)>,
+    accepted: mpsc::Receiver<(ringd_reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
 /// A serve core's queue of load measurement requests, and its handle to the audit log.
@@ -148,12 +147,14 @@ fn peer_mailboxes(
 }
 
 /// Creates the balancer and, if connections can move, each serve core's port for that.
-fn balancer(server: &Server<'_>) -> Result<(Balancer, std::vec::IntoIter<net::MovePort<ApiCore>>), ServerError> {
+fn balancer(
+    server: &Server<'_>,
+) -> Result<(Balancer, std::vec::IntoIter<ringd_grpc_server::MovePort<ApiCore>>), ServerError> {
     let policy = server.config.connections.placement;
     let cores = &server.roles.serve;
     let has_moves = cores.len() > 1 && policy != PlacementPolicy::Spread;
     let names = cores.iter().filter(|_| has_moves).map(|role| role.name.as_str());
-    let (ports, links) = net::MovePort::connect(names).map_err(system("create a doorbell"))?;
+    let (ports, links) = ringd_grpc_server::MovePort::connect(names).map_err(system("create a doorbell"))?;
     let balancer = Balancer::new(policy, cores.len(), server.roles.busy_serve_cores_max, links);
     Ok((balancer, ports.into_iter()))
 }
@@ -322,7 +323,7 @@ impl ServeCoreStartupInputs {
         let counters = self.settings.metrics.transport.clone();
         let version_hold = self.settings.member.version_hold.clone();
         let core = ApiCore::new(
-            &api::ApiRouter,
+            &ringd_api::ApiRouter,
             self.settings,
             self.store,
             pages,
@@ -330,7 +331,7 @@ impl ServeCoreStartupInputs {
             self.requests,
             self.readers,
         );
-        let connections = net::Connections::new(core, self.net);
+        let connections = ringd_grpc_server::Connections::new(core, self.net);
         let handle = CoreHandle::new(&connections);
         connections.with(|core, _| {
             core.attach(handle.clone());
@@ -353,17 +354,20 @@ impl ServeCoreStartupInputs {
         }
         let leader_changed = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone()));
-        serve::spawn(api::core::forward_corruption(handle.clone()));
+        serve::spawn(ringd_api::core::forward_corruption(handle.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {
             let peers = RaftTransportBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
-            connections.with(|core, _| api::start_store_tasks(core));
-            serve::spawn(api::peers::versions::monitor(handle.clone(), leader_changed.clone()));
+            connections.with(|core, _| ringd_api::start_store_tasks(core));
+            serve::spawn(ringd_api::peers::versions::monitor(
+                handle.clone(),
+                leader_changed.clone(),
+            ));
             if let Some(hold) = version_hold {
-                let marker = self.page_file.with_file_name(ringd_engine::conversion::IMPORTED_FILE);
-                serve::spawn(api::peers::version_hold::run(handle.clone(), hold, marker));
+                let marker = self.page_file.with_file_name(ringd_conversion::IMPORTED_FILE);
+                serve::spawn(ringd_api::peers::version_hold::run(handle.clone(), hold, marker));
             }
-            serve::spawn(api::peers::profiles::monitor(handle.clone()));
+            serve::spawn(ringd_api::peers::profiles::monitor(handle.clone()));
             start_corruption_checks(
                 &connections,
                 peers.transport().clone(),
@@ -381,7 +385,7 @@ impl ServeCoreStartupInputs {
 /// Starts the enabled initial and periodic corruption checks. The transport holds raft requests until the log core
 /// runs, which is after the initial check has passed.
 fn start_corruption_checks(
-    connections: &net::Connections<ApiCore>,
+    connections: &ringd_grpc_server::Connections<ApiCore>,
     transport: Transport,
     corruption_checks: CorruptionChecks,
     first: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
@@ -396,7 +400,7 @@ fn start_corruption_checks(
         });
     }
     if let Some(interval) = corruption_checks.scrub {
-        serve::spawn_background(api::repair::scrub::run(handle.clone(), interval));
+        serve::spawn_background(ringd_api::repair::scrub::run(handle.clone(), interval));
     }
     if let Some(interval) = corruption_checks.periodic {
         serve::spawn(corruption::monitor(handle.clone(), interval));
@@ -414,13 +418,13 @@ fn start_corruption_checks(
 }
 
 /// Periodically runs watch timers and times out expired requests.
-async fn run_timers(connections: net::Connections<ApiCore>) {
+async fn run_timers(connections: ringd_grpc_server::Connections<ApiCore>) {
     loop {
         let until_tick =
             connections.with(|core, net| core.next_watch_tick().map(|tick| tick.saturating_sub(net.now())));
         let until_tick = until_tick.unwrap_or(Duration::MAX).max(Duration::from_millis(5));
         // The period starts again after an early tick, since a longer gap would look like a stall (`STALE_INPUT_AGE`).
-        let mut periodic = serve::Periodic::new(ringd_runtime::limits::NET_TICK);
+        let mut periodic = serve::Periodic::new(ringd_grpc_server::limits::NET_TICK);
         serve::timeout(until_tick, periodic.tick()).await;
         if connections.with(|core, net| {
             core.watch_tick(net.now());
@@ -437,7 +441,7 @@ async fn run_timers(connections: net::Connections<ApiCore>) {
 
 /// Dispatches the log core's replies until this thread is asked to stop, then shuts down its connections.
 async fn dispatch_replies(
-    connections: &net::Connections<ApiCore>,
+    connections: &ringd_grpc_server::Connections<ApiCore>,
     (mut replies, mut waiter): (Receiver<Reply, 3>, DoorbellWaiter),
     mut peers: Option<RaftTransportBridge>,
     leader_changed: &Notify,
@@ -449,14 +453,14 @@ async fn dispatch_replies(
     loop {
         connections.with(|core, net| {
             while let Some(reply) = replies.pop() {
-                api::reply(core, net, reply);
+                ringd_api::reply(core, net, reply);
             }
             if std::mem::replace(&mut leader, core.leader()) != leader {
                 leader_changed.notify();
             }
         });
         if let Some(peers) = &mut peers {
-            peers.work(|request, peers| api::repair::member_hashes::spawn(&handle, request, peers));
+            peers.work(|request, peers| ringd_api::repair::member_hashes::spawn(&handle, request, peers));
         }
         if stop.load(Ordering::Acquire) && !stopping {
             stopping = true;
@@ -514,7 +518,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
             budget: server.memory.clone(),
             reads: ReadMemoryBudget::new(
                 server.memory.pool().clone(),
-                config.api.max_request_bytes + ringd_engine::limits::GRPC_OVERHEAD_BYTES,
+                config.api.max_request_bytes + ringd_log_core::limits::GRPC_OVERHEAD_BYTES,
             ),
         },
         watch: WatchSettings {
@@ -542,7 +546,7 @@ fn member_settings(server: &Server<'_>, member: &LogCoreHandles) -> MemberSettin
     let config = server.config;
     let identity = member.identity;
     MemberSettings {
-        identity: api::Identity {
+        identity: ringd_api::Identity {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
         },
@@ -574,7 +578,7 @@ fn http_settings(config: &Config) -> HttpSettings {
 fn metrics_sources(config: &Config, cores: usize) -> MetricsSources {
     let prefixes = &config.diagnostics.metrics_prefixes;
     MetricsSources {
-        registry: Arc::new(api::registry(cores, config.api.extensive_metrics)),
+        registry: Arc::new(ringd_api::registry(cores, config.api.extensive_metrics)),
         prefixes: (!prefixes.is_empty()).then(|| Arc::new(KeyPrefixMetrics::new(prefixes.clone(), cores))),
         scrub: Arc::default(),
         audit: None,
@@ -583,7 +587,12 @@ fn metrics_sources(config: &Config, cores: usize) -> MetricsSources {
     }
 }
 
-fn net_options(config: &Config, security: &TlsContexts, pool: &Pool, serve_cores: usize) -> net::ConnectionOptions {
+fn net_options(
+    config: &Config,
+    security: &TlsContexts,
+    pool: &Pool,
+    serve_cores: usize,
+) -> ringd_grpc_server::ConnectionOptions {
     let keepalive = http::Keepalive {
         minimum_time: config.connections.keepalive_min_time,
         ..http::Keepalive::pinging(
@@ -597,14 +606,14 @@ fn net_options(config: &Config, security: &TlsContexts, pool: &Pool, serve_cores
         ..Default::default()
     };
     // As in etcd, a gRPC message may exceed the request size limit by 512 KiB.
-    let max_message = config.api.max_request_bytes + ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+    let max_message = config.api.max_request_bytes + ringd_log_core::limits::GRPC_OVERHEAD_BYTES;
     let grpc = grpc::Config {
         max_message,
         plain_http: false,
     };
     // In JSON, base64 adds a third, and there may be whitespace.
     let max_body = 2 * max_message;
-    net::ConnectionOptions {
+    ringd_grpc_server::ConnectionOptions {
         http: Arc::new(http),
         grpc: Arc::new(grpc),
         max_body: max_body as u64,

@@ -1,7 +1,7 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::server::unary_call::{CallError, CallTimeouts, UnaryClient};
+use crate::unary_call::{CallError, CallTimeouts, UnaryClient};
 use ringd_config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
 use ringd_config::urls::{self, Url};
 use ringd_config::{Config, ConfigError, MemberConfig};
@@ -9,10 +9,10 @@ use ringd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use ringd_proto::mvccpb::KeyValue;
-use ringd_runtime::limits::client::RESOLVE_TIMEOUT;
-use ringd_runtime::reactor::lookup;
-use ringd_runtime::reactor::lookup::dns::{Resolver, SrvRecord};
-use ringd_runtime::tls::{TlsContext, TlsError};
+use ringd_reactor::limits::client::RESOLVE_TIMEOUT;
+use ringd_reactor::lookup;
+use ringd_reactor::lookup::dns::{Resolver, SrvRecord};
+use ringd_tls::{TlsContext, TlsError};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -276,7 +276,7 @@ fn first_registrations(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, Str
 mod tests {
     use super::*;
     use ringd_config::parse;
-    use ringd_runtime::reactor::lookup::dns::fixtures::serve;
+    use ringd_reactor::lookup::dns::fixtures::serve;
 
     fn config(arguments: &[&str]) -> Config {
         match parse::read(arguments.iter().map(|argument| argument.to_string()), []) {

@@ -4,11 +4,11 @@ use super::ServerError;
 use super::resources::lock;
 use crate::limits::PROGRESS_INTERVAL;
 use ringd_config::{Config, DirectoryConfig};
-use ringd_engine::budget::MemoryBudget;
-use ringd_engine::conversion::{
-    self, ConfiguredMember, ConversionError, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, SnapAndWalDirs,
+use ringd_conversion::{
+    ConfiguredMember, ConversionError, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, SnapAndWalDirs,
 };
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_log_core::budget::MemoryBudget;
+use ringd_reactor::disk::OsFileSystem;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ pub(super) fn prepare(
         return Ok(ControlFlow::Continue(()));
     }
     let _locks = lock(&config.directories)?;
-    match conversion::recover(&directories)? {
+    match ringd_conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
         ImportExportRecovery::Discarded => {
             tracing::info!("removed the temporary files of an interrupted etcd data import or export")
@@ -36,7 +36,7 @@ pub(super) fn prepare(
         return Ok(ControlFlow::Continue(()));
     }
     if !config.bootstrap.import_etcd_data {
-        conversion::check_stray_database(&directories)?;
+        ringd_conversion::check_stray_database(&directories)?;
         return Ok(ControlFlow::Continue(()));
     }
     tracing::info!(database = %directories.database().display(), "importing etcd's data directory");
@@ -50,7 +50,7 @@ pub(super) fn prepare(
     };
     let began = Instant::now();
     let mut logged_at = began;
-    let imported = conversion::import(&directories, options, &mut |bytes, database_bytes| {
+    let imported = ringd_conversion::import(&directories, options, &mut |bytes, database_bytes| {
         if logged_at.elapsed() >= PROGRESS_INTERVAL {
             logged_at = Instant::now();
             tracing::info!(bytes, database_bytes, "importing etcd's database");

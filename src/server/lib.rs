@@ -16,6 +16,11 @@
 //! The other modules are the process's outputs (`logging`, `audit_log`, `spans`, `systemd`) and the commands that start
 //! no member (`config_check`, `tcp_gateway`).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
 mod assembly;
 mod audit_log;
 mod audit_refusals;
@@ -24,6 +29,7 @@ pub mod config_check;
 mod cores;
 mod discovery;
 mod etcd_directory;
+pub mod limits;
 mod log_file;
 mod log_outputs;
 mod log_queue;
@@ -43,41 +49,40 @@ mod thread_stats;
 mod unary_call;
 mod watchdog;
 
-use crate::api::auth::jwt;
-use crate::api::repair::initial_check::InitialCheckError;
 use crate::limits::BOOT_DECODERS_MAX;
-use crate::peers::startup::client::StartupClient;
-use crate::peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
 use assembly::{Assembly, Search};
 use bootstrap::MemberBootstrapPlan;
 use cores::ServeCores;
 use log_thread::{LogCoreHandles, LogThread, Shutdown};
 use repairs::RepairHistory;
 use resources::{listen, lock, lock_existing};
-use ringd_base::io::disk::DiskError;
-use ringd_base::io::file_system::FileSystem;
-use ringd_base::memory::Class;
+use ringd_api::auth::jwt;
+use ringd_api::repair::initial_check::InitialCheckError;
 use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
-use ringd_engine::assembly::obstacle::Obstacle;
-use ringd_engine::budget::{LiveBudget, MemoryBudget};
-use ringd_engine::consensus::replica::ReplicaOptions;
-use ringd_engine::conversion::ConversionError;
-use ringd_engine::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
-use ringd_engine::log_core::DiskLimits;
-use ringd_engine::log_core::boot::directory::snap_directory;
-use ringd_engine::log_core::boot::{BootError, BootOptions};
-use ringd_engine::log_core::core::{FatalError, Options};
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::accept::AcceptorThread;
-use ringd_runtime::reactor::disk::OsFileSystem;
-use ringd_runtime::reactor::disk::{DiskOptions, DurableWriteMethod};
-use ringd_runtime::reactor::log::DiskIoDriverKind;
-use ringd_runtime::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
-use ringd_runtime::reactor::signals::{self, TerminationSignals};
-use ringd_runtime::reactor::socket::BindError;
-use ringd_runtime::reactor::start::{IoDriverKind, ReactorStartError, choose};
-use ringd_runtime::tls::TlsError;
+use ringd_conversion::ConversionError;
+use ringd_disk::disk::DiskError;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::DiskLimits;
+use ringd_log_core::assembly::obstacle::Obstacle;
+use ringd_log_core::boot::directory::snap_directory;
+use ringd_log_core::boot::{BootError, BootOptions};
+use ringd_log_core::budget::{LiveBudget, MemoryBudget};
+use ringd_log_core::consensus::replica::ReplicaOptions;
+use ringd_log_core::core::{FatalError, Options};
+use ringd_log_core::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
+use ringd_memory::pool::Class;
+use ringd_peers::startup::client::StartupClient;
+use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
+use ringd_reactor::Doorbell;
+use ringd_reactor::accept::AcceptorThread;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::disk::{DiskOptions, DurableWriteMethod};
+use ringd_reactor::log::DiskIoDriverKind;
+use ringd_reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
+use ringd_reactor::signals::{self, TerminationSignals};
+use ringd_reactor::socket::BindError;
+use ringd_reactor::start::{IoDriverKind, ReactorStartError, choose};
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::features::FeatureSet;
@@ -86,6 +91,7 @@ use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::version::ClusterVersionCap;
 use ringd_state_machine::state_table::MemberState;
 use ringd_storage::{pages, wal};
+use ringd_tls::TlsError;
 use security::TlsContexts;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -283,7 +289,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     let _locks = locks.map_or_else(|| lock(&config.directories), Ok)?;
     etcd_directory::upgrade_layout(&config.directories)?;
     bootstrap.forces_new_cluster = bootstrap.identity.is_none() && recovery::is_due(config)?;
-    let imported = ringd_engine::conversion::imported_from(OsFileSystem, &config.directories.data)?;
+    let imported = ringd_conversion::imported_from(OsFileSystem, &config.directories.data)?;
     let server = Server {
         config,
         version_hold: imported.and_then(ClusterVersionCap::new).map(Arc::new),
@@ -329,7 +335,7 @@ fn try_flags(config: &Config) -> Result<(TlsContexts, Listeners), ServerError> {
 
 /// The allocator's thread wakes every second anyway, so it also follows the container's limit.
 fn start_allocator(memory: LiveBudget) -> Result<(), ServerError> {
-    let started = ringd_runtime::reactor::allocator::start(move || memory.refresh().total);
+    let started = ringd_reactor::allocator::start(move || memory.refresh().total);
     started.map_err(system("start the thread that releases free memory"))
 }
 
@@ -673,7 +679,7 @@ fn boot(
             strict_reconfiguration: config.raft.strict_reconfiguration,
             catchup_entries: config.storage.catchup_entries,
             quota_bytes: config.storage.quota_bytes,
-            takes_large_writes: config.api.max_request_bytes > ringd_engine::limits::LARGE_WRITE_BYTES,
+            takes_large_writes: config.api.max_request_bytes > ringd_log_core::limits::LARGE_WRITE_BYTES,
             memory: budget.log_core,
             disk: Some(disk),
             simple_token_ttl: config.auth.simple_token_ttl,
@@ -723,7 +729,7 @@ fn page_options(config: &Config, budget: &MemoryBudget, decoders: usize) -> page
         compression: budget.compression(&config.compression),
         resident_bytes: budget.ceiling(Class::Caches),
         limit_bytes: config.storage.quota_bytes.map_or(u64::MAX, page_file_limit),
-        is_foreign: Some(ringd_engine::log_core::boot::database::is_foreign),
+        is_foreign: Some(ringd_log_core::boot::database::is_foreign),
         ..pages::Options::new(
             1000..1000 + ringd_storage::limits::pages::OPERATIONS as u64,
             SKIP_SECRETS,

@@ -4,10 +4,10 @@
 //! Logs name keys and users, so only their owner can read them, and the group to which an operator has opened one.
 
 use flate2::{Compression, write::GzEncoder};
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::log::LogRotation;
+use ringd_disk::file_system::FileSystem;
+use ringd_reactor::disk::OsFileSystem;
 use ringd_rpc::http::date::utc;
-use ringd_runtime::reactor::disk::OsFileSystem;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -285,7 +285,7 @@ mod tests {
         // With a timestamp this name is too long, so the rename fails even for root.
         let path = directory.path().join("a".repeat(250));
         let mut file = LogFile::open(&path, Some(ROTATION)).unwrap();
-        let log = ringd_engine::logged::logged(|| {
+        let log = ringd_log_core::logged::logged(|| {
             file.write(b"first line\n").unwrap();
             file.write(b"2\n").unwrap();
             file.write(b"3\n").unwrap();

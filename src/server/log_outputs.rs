@@ -3,7 +3,7 @@
 use super::log_file::LogFile;
 use super::log_queue::LogQueue;
 use super::systemd::Journal;
-use crate::limits::diagnostics::LOG_FLUSH_TIMEOUT;
+use crate::limits::LOG_FLUSH_TIMEOUT;
 use ringd_config::log::{LogConfig, LogOutput};
 use std::io::{self, Write};
 use std::sync::OnceLock;

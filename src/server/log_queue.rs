@@ -5,9 +5,9 @@
 //! their bytes are counted here. That count also shows when an exit may proceed. The library's own flush would print to
 //! standard output if the queue is full, and that may be the very pipe that is blocked.
 
-use crate::api::DROPPED_LOG_LINES;
-use crate::limits::diagnostics::{LOG_QUEUE_BYTES, LOG_QUEUE_ERROR_BYTES, LOG_QUEUE_LINES};
-use ringd_runtime::reactor::signals;
+use crate::limits::{LOG_QUEUE_BYTES, LOG_QUEUE_ERROR_BYTES, LOG_QUEUE_LINES};
+use ringd_api::DROPPED_LOG_LINES;
+use ringd_reactor::signals;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -7,12 +7,12 @@
 pub use super::log_outputs::{flush, print_error};
 
 use super::log_outputs::{LogOutputOpenError, LogWriters};
-use ringd_base::memory::Class;
 use ringd_config::log::{LogConfig, LogLevel};
 use ringd_config::{Config, ETCD_VERSION};
-use ringd_engine::budget::MemoryBudget;
+use ringd_log_core::budget::MemoryBudget;
+use ringd_memory::pool::Class;
+use ringd_reactor::roles::ThreadPlacements;
 use ringd_rpc::http::date::timestamp;
-use ringd_runtime::reactor::roles::ThreadPlacements;
 use std::fmt::{self, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::field::{Field, Visit};
@@ -268,7 +268,7 @@ mod tests {
 
     /// The lines that `act` logs.
     fn logged(json: bool, act: impl FnOnce()) -> Vec<String> {
-        let text = ringd_engine::logged::logged_as(LogFormat { json }, act);
+        let text = ringd_log_core::logged::logged_as(LogFormat { json }, act);
         text.lines().map(str::to_string).collect()
     }
 

@@ -3,7 +3,7 @@
 
 use ringd_config::security::{AllowedNames, KeyPair, TlsSettings};
 use ringd_config::values::{NetAddress, uses_tls};
-use ringd_runtime::tls::{Acceptor, TlsContext, TlsError, handshake_error};
+use ringd_tls::{Acceptor, TlsContext, TlsError, handshake_error};
 use rustls::Connection;
 
 /// A handshake takes two round trips, or three with a HelloRetryRequest.

@@ -1,14 +1,14 @@
 //! Checks the flags against the files before startup changes any file, or contacts a peer or a discovery service.
 
 use super::{ServerError, assembly};
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
 use ringd_config::cluster::{CONVERSION_DIRECTORY, has_log};
 use ringd_config::diagnostics::DiagnosticsConfig;
-use ringd_engine::conversion::SnapAndWalDirs;
-use ringd_engine::log_core::boot::directory::snap_directory;
-use ringd_engine::log_core::boot::{BootError, pairing};
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_conversion::SnapAndWalDirs;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::boot::directory::snap_directory;
+use ringd_log_core::boot::{BootError, pairing};
+use ringd_reactor::disk::OsFileSystem;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -4,12 +4,12 @@
 //! process decides on a request: the cluster may have had a quorum, and taken writes, before the next one starts.
 
 use super::{MainThreadEvent, ServerError, assembly};
-use ringd_base::io::disk::DiskError;
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
-use ringd_engine::assembly::volume::{RECOVERY_ACCEPTED, RECOVERY_ASKED, RECOVERY_FORCED, RECOVERY_REFUSED};
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_disk::disk::DiskError;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::assembly::volume::{RECOVERY_ACCEPTED, RECOVERY_ASKED, RECOVERY_FORCED, RECOVERY_REFUSED};
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state_table::Operation;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};

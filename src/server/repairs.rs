@@ -2,12 +2,12 @@
 //!
 //! Each repair leaves an empty file, `repair-NUMBER-UNIXTIME`, so that the limit holds across restarts.
 
-use crate::limits::repair::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX};
-use ringd_base::io::file_system::FileSystem;
-use ringd_engine::log_core::RepairAllowance;
-use ringd_engine::log_core::repair::lost_term;
-use ringd_runtime::reactor::disk::OsFileSystem;
-use ringd_runtime::reactor::roles::CpuSet;
+use crate::limits::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX};
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::RepairAllowance;
+use ringd_log_core::repair::lost_term;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::roles::CpuSet;
 use ringd_storage::wal::CORRUPT_SUFFIX;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;

@@ -1,13 +1,13 @@
 //! The resources that the process acquires before anything starts: listening sockets and directory locks.
 
 use super::ServerError;
-use crate::api::http::response::ListenerRole;
+use ringd_api::http::response::ListenerRole;
 use ringd_config::values::{NetAddress, bind_address};
 use ringd_config::{DirectoryConfig, ListenerConfig};
-use ringd_runtime::net::AcceptedProtocols;
-use ringd_runtime::reactor::ListenSocket;
-use ringd_runtime::reactor::accept::ConnectionPlacement;
-use ringd_runtime::reactor::socket::{BindError, ListenAddress, ListenOptions};
+use ringd_grpc_server::AcceptedProtocols;
+use ringd_reactor::ListenSocket;
+use ringd_reactor::accept::ConnectionPlacement;
+use ringd_reactor::socket::{BindError, ListenAddress, ListenOptions};
 use std::fs::{File, TryLockError};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

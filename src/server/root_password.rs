@@ -1,6 +1,6 @@
 //! The bcrypt work for `--initial-root-password-file`, which the main thread does so that the log core need not.
 
-use crate::api::auth::passwords::PasswordHasher;
+use ringd_api::auth::passwords::PasswordHasher;
 use ringd_config::{BootstrapConfig, Config};
 use ringd_state_machine::auth::{Permissions, ROOT};
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 
 use super::ServerError;
 use super::resources::{ListenerKind, listener_kinds};
-use crate::api::http::response::ListenerRole;
+use ringd_api::http::response::ListenerRole;
 use ringd_config::security::TlsSettings;
 use ringd_config::{ListenerConfig, TlsConfig};
-use ringd_runtime::net::{AcceptedProtocols, ListenerSettings};
-use ringd_runtime::tls::{Acceptor, TlsContext};
+use ringd_grpc_server::{AcceptedProtocols, ListenerSettings};
+use ringd_tls::{Acceptor, TlsContext};
 use std::sync::Arc;
 
 /// The TLS contexts for client and peer connections.

@@ -1,7 +1,7 @@
 //! systemd integration: readiness and watchdog notifications (sd_notify(3)), and logging to the journal.
 
-use ringd_runtime::reactor::roles::CpuSet;
-use ringd_runtime::reactor::signals;
+use ringd_reactor::roles::CpuSet;
+use ringd_reactor::signals;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::linux::net::SocketAddrExt;

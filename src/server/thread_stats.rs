@@ -1,9 +1,9 @@
 //! Collects the handles through which metrics observe a member's threads and mailboxes.
 
 use super::log_thread::LogCoreMailboxes;
-use ringd_runtime::reactor::accept::ConnectionTargetCore;
-use ringd_runtime::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
-use ringd_runtime::reactor::serve::ServeCore;
+use ringd_reactor::accept::ConnectionTargetCore;
+use ringd_reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
+use ringd_reactor::serve::ServeCore;
 
 /// Collects the statistics handles of all threads, and of the message queues to the log core (`ports`) and from the
 /// acceptor (`targets`).

@@ -9,11 +9,12 @@
 //! * systemd gets no more notifications, and restarts the member if the core stays stuck for `WatchdogSec=`.
 
 use super::systemd;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_runtime::limits::{PROGRESS_SAMPLE_INTERVAL, STUCK_TIME_MIN};
-use ringd_runtime::reactor::activity::ThreadStats;
-use ringd_runtime::reactor::activity::progress::{Progress, ProgressDetector};
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_reactor::activity::ThreadStats;
+use ringd_reactor::activity::progress::{Progress, ProgressDetector};
+use ringd_reactor::limits::PROGRESS_SAMPLE_INTERVAL;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
+use ringd_tls::limits::STUCK_TIME_MIN;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvError, RecvTimeoutError};
 use std::time::Duration;

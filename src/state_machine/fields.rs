@@ -4,9 +4,9 @@
 //! Apply depends on what is accepted here, which is what Go's protobuf accepts: groups are skipped, and callers ignore
 //! a known field that has the wrong wire type.
 
-use ringd_base::protobuf::{Value, take_bytes};
-use ringd_base::varint::take_varint;
 use ringd_proto::limits::MAX_GROUP_LEVELS;
+use ringd_wire_format::protobuf::{Value, take_bytes};
+use ringd_wire_format::varint::take_varint;
 
 /// The bytes are not a protobuf message of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,4 +8,5 @@ pub mod bbolt;
 pub mod limits;
 #[allow(unsafe_code)]
 pub mod pages;
+pub mod remedy;
 pub mod wal;

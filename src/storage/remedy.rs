@@ -1,15 +1,4 @@
-//! The kinds of damage to a member's data, and the recovery advice that corruption errors include.
-
-/// What is wrong with a member's page file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
-    /// A checksum or a structure is wrong.
-    Corrupt,
-    /// The medium has failed a read. The next one may succeed, so this alone raises no alarm.
-    Unreadable,
-    /// The file's checksums are valid, but a quorum has other data.
-    Diverged,
-}
+//! The recovery advice that corruption errors include.
 
 /// How to recover from corrupt data. A cluster member must not be restored from a backup: it would forget its votes and
 /// the entries that it acknowledged, and committed entries could be lost.

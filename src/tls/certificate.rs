@@ -15,16 +15,16 @@ use x509_parser::nom::Parser;
 /// An error in a certificate's encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed certificate: {0}")]
-pub(crate) struct MalformedCertificate(String);
+pub struct MalformedCertificate(String);
 
 /// The common name of a certificate's subject.
-pub(crate) fn common_name(certificate: &CertificateDer<'static>) -> Option<String> {
+pub fn common_name(certificate: &CertificateDer<'static>) -> Option<String> {
     let parsed = Certificate::parse(certificate).ok()?;
     Some(parsed.common_name)
 }
 
 /// The serial numbers of a chain's certificates, by which CRLs name them.
-pub(crate) fn serial_numbers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
+pub fn serial_numbers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
     let parsed = chain.iter().filter_map(|der| Certificate::parse(der).ok());
     parsed.map(|certificate| certificate.serial).collect()
 }

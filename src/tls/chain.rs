@@ -8,7 +8,7 @@ use super::certificate::Certificate;
 use super::extensions::CertificateRole;
 use super::policies;
 use super::rejection::{VerifyError, certificate_error};
-use crate::limits::tls::CHAIN_SIGNATURES_MAX;
+use crate::limits::CHAIN_SIGNATURES_MAX;
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;

@@ -1,7 +1,7 @@
 //! Reads certificate, key and CRL files leniently: PEM with surrounding text, DER, and text in other encodings.
 
 use super::certificate::Certificate;
-use crate::limits::tls::FILE_BYTES_MAX;
+use crate::limits::FILE_BYTES_MAX;
 use ringd_config::input::{self, Pem};
 use ringd_config::security::FilePathWithFlag;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};

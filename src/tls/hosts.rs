@@ -45,7 +45,7 @@ fn is_name(text: &str) -> bool {
 
 /// Why a client certificate is not accepted from the address of its connection.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClientAddressError {
+pub enum ClientAddressError {
     #[error(transparent)]
     Malformed(#[from] MalformedCertificate),
     #[error("client certificate is valid for DNS names {hosts:?} and IP addresses {addresses:?}, not for {address}")]
@@ -58,7 +58,7 @@ pub(crate) enum ClientAddressError {
 
 /// The names of a client certificate that does not list the address it comes from. As in etcd, the certificate is
 /// accepted only if a lookup ties one of them to that address.
-pub(crate) struct CertificateHostsToResolve {
+pub struct CertificateHostsToResolve {
     hosts: Vec<String>,
     addresses: Vec<IpAddr>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct CertificateHostsToResolve {
 impl CertificateHostsToResolve {
     /// Collects the certificate's names to look up. Returns `None` if the certificate lists `address`, or neither hosts
     /// nor addresses. Fails if no lookup can help.
-    pub(crate) fn of(
+    pub fn of(
         leaf: &CertificateDer<'_>,
         address: IpAddr,
     ) -> Result<Option<CertificateHostsToResolve>, ClientAddressError> {
@@ -83,7 +83,7 @@ impl CertificateHostsToResolve {
     }
 
     /// The certificate's host names that can be looked up in DNS: all but wildcards.
-    pub(crate) fn exact_names(&self) -> impl Iterator<Item = &str> {
+    pub fn exact_names(&self) -> impl Iterator<Item = &str> {
         self.hosts
             .iter()
             .map(String::as_str)
@@ -91,7 +91,7 @@ impl CertificateHostsToResolve {
     }
 
     /// Whether a certificate name matches a DNS PTR name. Here etcd lets a wildcard stand for any number of labels.
-    pub(crate) fn cover(&self, name: &str) -> bool {
+    pub fn cover(&self, name: &str) -> bool {
         let name = name.strip_suffix('.').unwrap_or(name);
         self.hosts.iter().any(|host| match host.starts_with("*.") {
             true => name.ends_with(&host[1..]),
@@ -100,7 +100,7 @@ impl CertificateHostsToResolve {
     }
 
     /// The error for a client at `address`, to which none of the certificate's names is tied.
-    pub(crate) fn mismatch(&self, address: IpAddr) -> ClientAddressError {
+    pub fn mismatch(&self, address: IpAddr) -> ClientAddressError {
         ClientAddressError::Mismatch {
             hosts: self.hosts.clone(),
             addresses: self.addresses.clone(),

@@ -10,6 +10,10 @@
 //!   `hosts`. `certificate`, `extensions`, `names` and `der` parse what it needs.
 //! * `sni`, `resumption` and `p521` close gaps between rustls and Go, and `rejection` logs failed handshakes.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+#![warn(unreachable_pub)]
+
 mod certificate;
 mod chain;
 mod constraints;
@@ -18,6 +22,7 @@ mod extensions;
 mod files;
 mod generated;
 mod hosts;
+pub mod limits;
 mod material;
 mod names;
 mod p521;
@@ -31,15 +36,15 @@ mod sni;
 mod validity;
 mod verifier;
 
-pub(crate) use certificate::{common_name, serial_numbers};
+pub use certificate::{common_name, serial_numbers};
 pub use files::{LoadedTlsFile, TlsError};
-pub(crate) use hosts::CertificateHostsToResolve;
+pub use hosts::CertificateHostsToResolve;
 pub use material::RevokedSerialNumbers;
 pub use rejection::handshake_error;
 pub use reload::ReloadableFileValue;
 pub use security::{Acceptor, TlsContext};
 pub use sni::HANDSHAKE_RECORD;
-pub(crate) use sni::{is_partial_hello, mask_invalid_sni, offered_protocols};
+pub use sni::{is_partial_hello, mask_invalid_sni, offered_protocols};
 pub use validity::check_validity;
 
 #[cfg(test)]

@@ -58,12 +58,12 @@ pub struct RevokedSerialNumbers {
 
 impl RevokedSerialNumbers {
     /// Whether no certificate is revoked.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.serials.is_empty()
     }
 
     /// Whether one of the certificates with these serial numbers was revoked.
-    pub(crate) fn contains_any(&self, serials: &[Vec<u8>]) -> bool {
+    pub fn contains_any(&self, serials: &[Vec<u8>]) -> bool {
         serials.iter().any(|serial| self.serials.contains(serial))
     }
 }

@@ -1,7 +1,7 @@
 //! Error messages for failed handshakes, and the rate-limited log of rejected connections.
 
 use super::certificate::MalformedCertificate;
-use crate::limits::tls::REJECTIONS_LOGGED_MAX;
+use crate::limits::REJECTIONS_LOGGED_MAX;
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, OtherError};
 use std::fmt;

@@ -3,7 +3,7 @@
 //! rustls does not verify the certificates of a resumed session, and issues new tickets for it. So all sessions of a
 //! configuration end as soon as any chain expires that was verified under it; the other peers pay one full handshake.
 
-use crate::limits::tls::SESSIONS_MAX;
+use crate::limits::SESSIONS_MAX;
 use rustls::pki_types::UnixTime;
 use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
 use std::sync::Arc;

@@ -106,7 +106,7 @@ impl TlsContext {
     }
 
     /// The currently revoked certificates.
-    pub(crate) fn revocations(&self) -> Arc<RevokedSerialNumbers> {
+    pub fn revocations(&self) -> Arc<RevokedSerialNumbers> {
         self.state().revoked()
     }
 
@@ -236,7 +236,7 @@ impl Acceptor {
     }
 
     /// Logs a failed handshake, at a limited rate.
-    pub(crate) fn log_rejection(&self, address: Option<SocketAddr>, error: &io::Error) {
+    pub fn log_rejection(&self, address: Option<SocketAddr>, error: &io::Error) {
         self.security.rejections.log(self.endpoint, address, error);
     }
 }

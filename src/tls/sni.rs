@@ -44,7 +44,7 @@ fn first_payload(input: &[u8]) -> Option<Range<usize>> {
 }
 
 /// Whether `input` is TLS and ends within the record that may hold a ClientHello.
-pub(crate) fn is_partial_hello(input: &[u8]) -> bool {
+pub fn is_partial_hello(input: &[u8]) -> bool {
     matches!(input.first(), Some(&(HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC)))
         && first_payload(input).is_none_or(|payload| payload.end > input.len())
 }
@@ -73,7 +73,7 @@ fn find_extension(message: &[u8], kind: [u8; 2]) -> Option<Range<usize>> {
 }
 
 /// The protocols that the ClientHello in `input` offers by ALPN.
-pub(crate) fn offered_protocols(input: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn offered_protocols(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let message = first_payload(input).and_then(|payload| input.get(payload));
     // The names follow the extension's header and the list's length.
     let names = message.and_then(|message| message.get(find_extension(message, ALPN)?)?.get(6..));
@@ -86,7 +86,7 @@ pub(crate) fn offered_protocols(input: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Hides an invalid SNI from rustls by changing its extension type in the ClientHello. Returns whether there was one.
-pub(crate) fn mask_invalid_sni(input: &mut [u8]) -> bool {
+pub fn mask_invalid_sni(input: &mut [u8]) -> bool {
     let extension = first_payload(input).and_then(|payload| {
         let is_handshake = input.get(payload.start - RECORD_HEADER_BYTES) == Some(&HANDSHAKE_RECORD);
         let message = input.get_mut(payload).filter(|_| is_handshake)?;

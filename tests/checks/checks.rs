@@ -1,6 +1,6 @@
 //! Checks on the repository's sources and documents: `cargo test --package ringd-checks`.
 //!
-//! Rules that rustc or clippy can enforce (`unsafe`, `unwrap`, function length) are lints instead: see `src/lib.rs`,
+//! Rules that rustc or clippy can enforce (`unsafe`, `unwrap`, function length) are lints instead: see each `lib.rs`,
 //! `Cargo.toml` and `clippy.toml`.
 
 mod cycles;

@@ -39,8 +39,8 @@ fn subjects() -> BTreeSet<String> {
         ("alert", alerts),
         ("runbook", pages.collect()),
         ("error", of_enum("state_machine/state/error", "StateError")),
-        ("drop", of_enum("engine/log_core/mailbox/messages", "RequestDropReason")),
-        ("shortage", of_enum("engine/log_core/mailbox/profile", "SpaceShortage")),
+        ("drop", of_enum("log_core/mailbox/messages", "RequestDropReason")),
+        ("shortage", of_enum("log_core/mailbox/profile", "SpaceShortage")),
         (
             "status",
             names_after("src/api/error.rs", "\npub(super) fn ", ['(', '<']),

@@ -67,13 +67,13 @@ fn only_one_file_creates_stream_sockets() {
     };
     let users = server_modules().filter(|module| module.references.iter().any(|(_, path)| is_socket(path)));
     let files: BTreeSet<&str> = users.map(|module| module.file.as_str()).collect();
-    assert_eq!(files, BTreeSet::from(["src/runtime/reactor/socket.rs"]));
+    assert_eq!(files, BTreeSet::from(["src/reactor/socket.rs"]));
 }
 
 #[test]
 fn only_dispatch_routing_and_wiring_name_the_api_core() {
     let allowed = [
-        "src/api/mod.rs",
+        "src/api/lib.rs",
         "src/api/core/mod.rs",
         "src/api/core/call/dispatch.rs",
         "src/api/core/call/moves.rs",

@@ -2,9 +2,9 @@
 //! exist, and so do the safety rules and pages that comments cite.
 
 use crate::documents::code_spans;
-use crate::sources::{assert_none, read, root, rust_files};
+use crate::sources::{assert_none, list, read, root, rust_files};
 use crate::syntax::{SERVER, test_names};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 
 /// The design documents.
@@ -29,13 +29,16 @@ fn module_text(directory: &str, segments: &[&str]) -> Option<String> {
     candidates.iter().find_map(|file| fs::read_to_string(file).ok())
 }
 
-/// Whether a path such as `wal::writer` or `wal::writer::Writer` exists in a crate of the server; `None` if no crate
-/// has its first segment. Segments after the last module file only have to occur as words in that file.
+/// Whether a path such as `wal::writer` or `wal::writer::Writer` exists in a crate of the server; `None` if its first
+/// segment is neither a crate nor a module of one. Segments after the last module file only have to occur as words in
+/// that file.
 fn path_exists(path: &str) -> Option<bool> {
     let segments: Vec<&str> = path.split("::").collect();
     let in_crate = |directory: &String| {
-        let segments = &segments[usize::from(segments[0] == "proto" && directory == "proto/src")..];
-        let mut lengths = (1..=segments.len()).rev();
+        let name = directory.trim_start_matches("src/").trim_end_matches("/src");
+        let is_named = segments[0] == name;
+        let segments = &segments[usize::from(is_named)..];
+        let mut lengths = (usize::from(!is_named)..=segments.len()).rev();
         let (text, length) = lengths.find_map(|length| Some((module_text(directory, &segments[..length])?, length)))?;
         let words: BTreeSet<&str> = text.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         Some(segments[length..].iter().all(|segment| words.contains(segment)))
@@ -67,7 +70,7 @@ fn modules_and_files_named_in_documents_exist() {
 
 #[test]
 fn planted_dangling_names_are_found() {
-    let text = "`limits::pages`, `limits::no_such_item`, `std::fs`, `src/lib.rs`, `src/no_such_file.rs`";
+    let text = "`limits::pages`, `limits::no_such_item`, `std::fs`, `src/main.rs`, `src/no_such_file.rs`";
     assert_eq!(dangling_names(text), ["limits::no_such_item", "src/no_such_file.rs"]);
 }
 
@@ -80,23 +83,28 @@ fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
 }
 
 #[test]
-fn architecture_lists_every_crate_with_its_dependencies() {
+fn architecture_lists_every_crate_below_its_dependencies() {
     let architecture = read("ARCHITECTURE.md");
     let (_, section) = architecture.split_once("## Crates").expect("a Crates section");
     let (section, _) = section.split_once("\n## ").expect("a section after Crates");
-    let listed = rows(section).filter_map(|row| {
-        let folder = code_spans(row[0]).next()?.to_string();
-        Some((folder, code_spans(row[1]).map(String::from).collect()))
-    });
-    let crates = SERVER.iter().map(|sources| {
-        let folder = sources.trim_end_matches("/src");
-        let manifest = read(&format!("{}/Cargo.toml", if folder == "src" { "." } else { folder }));
-        let (_, dependencies) = manifest.split_once("\n[dependencies]\n").expect("dependencies");
-        let lines = dependencies.lines().take_while(|line| !line.starts_with('['));
-        let own = lines.filter_map(|line| line.strip_prefix("ringd-")?.split(['.', ' ']).next());
-        (folder.to_string(), own.map(|name| name.replace('-', "_")).collect())
-    });
-    assert_eq!(listed.collect::<BTreeMap<_, BTreeSet<_>>>(), crates.collect());
+    let listed: Vec<&str> = rows(section).filter_map(|row| code_spans(row[0]).next()).collect();
+    let crates = SERVER.iter().map(|sources| sources.trim_end_matches("/src"));
+    assert_eq!(BTreeSet::from_iter(listed.clone()), crates.collect());
+    for (position, folder) in listed.iter().enumerate() {
+        let manifest = read(&format!("{}/Cargo.toml", if *folder == "src" { "." } else { folder }));
+        let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
+        let lines = lines.take_while(|line| !line.starts_with('['));
+        for name in lines.filter_map(|line| line.strip_prefix("ringd-")?.split(['.', ' ']).next()) {
+            let used = format!("src/{}", name.replace('-', "_"));
+            assert!(!listed[position..].contains(&used.as_str()), "{folder} uses {used}");
+        }
+    }
+}
+
+#[test]
+fn every_folder_of_src_is_a_crate() {
+    let others = list("src").into_iter().filter(|path| !SERVER.contains(path));
+    assert_eq!(Vec::from_iter(others), ["src/main.rs"]);
 }
 
 /// The rules of docs/internals/safety.md, as the number of each list item and what follows `Tests:` in its second

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 /// Functions that are known to have no caller outside tests. The simulator counts as a caller.
 const TEST_ONLY: &[&str] = &[
-    "io::faulty::clear_events",
-    "io::faulty::durable_contents",
-    "io::memory::volume_mut",
-    "peers::transport::driver::active_peers",
-    "peers::transport::driver::served_connections",
+    "faulty::clear_events",
+    "faulty::durable_contents",
+    "memory::volume_mut",
+    "transport::driver::active_peers",
+    "transport::driver::served_connections",
 ];
 
 /// Modules and functions with these names are for the fuzzers, the loom models and the tests of other crates.

@@ -40,17 +40,15 @@ mod limits {
 }
 
 // The mailbox takes only a counter from that crate.
-extern crate self as ringd_base;
+extern crate self as ringd_metrics;
 
-mod metrics {
-    #[derive(Default)]
-    pub struct Cell;
+#[derive(Default)]
+pub struct Cell;
 
-    impl Cell {
-        pub fn add(&self, _count: u64) {}
+impl Cell {
+    pub fn add(&self, _count: u64) {}
 
-        pub fn get(&self) -> u64 {
-            0
-        }
+    pub fn get(&self) -> u64 {
+        0
     }
 }

@@ -1,6 +1,6 @@
 //! `--auto-compaction-retention` and `--feature-gates` on a running member.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::server::Server;
 use support::{etcd, wait};
 

@@ -1,7 +1,7 @@
 //! Flags, log lines and statuses that etcd's users rely on. `scripts/soak etcd-suites` checks many more.
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use support::exited::ProcessOutput;

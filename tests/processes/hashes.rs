@@ -1,6 +1,6 @@
 //! A member's hashes are the same before and after a restart.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -1,6 +1,7 @@
 //! The KV service.
 
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::etcd::{self, DELETE_RANGE, PUT, RANGE, TXN};
 use support::server::Server;
 use support::{http, incompressible};

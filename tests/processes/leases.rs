@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use crate::keys::read;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::server::Server;
 use support::{etcd, wait};
 

@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 use support::grpc::Channel;
 use support::server::{Program, Server};
 use support::users::{self, AuthTokenClient};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use ringd::proto::ringdpb::standby_change_request::Action;
-use ringd::proto::ringdpb::{
+use ringd_proto::ringdpb::standby_change_request::Action;
+use ringd_proto::ringdpb::{
     ReplicatedChanges, ReplicatedRecord, StandbyAppendRequest, StandbyChangeRequest, StandbyChangeResponse,
 };
 use support::server::{Program, Server};

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use prost::Message;
-use ringd::proto::authpb::{UserAddOptions, permission::Type};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::authpb::UserAddOptions;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 
 use support::{
     block_on,

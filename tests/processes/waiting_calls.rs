@@ -1,8 +1,8 @@
 //! Locks, campaigns and observers that are waiting when their lease ends or their member stops.
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::v3electionpb::{CampaignResponse, LeaderRequest, ResignRequest};
-use ringd::proto::v3lockpb::LockRequest;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::v3electionpb::{CampaignResponse, LeaderRequest, ResignRequest};
+use ringd_proto::v3lockpb::LockRequest;
 use std::thread;
 use support::grpc::{Channel, Status};
 use support::server::{Program, Server};

@@ -1,6 +1,6 @@
 //! The Watch service.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::etcd;
 use support::grpc::{Channel, Stream};
 use support::server::Server;

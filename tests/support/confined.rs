@@ -4,7 +4,7 @@ use std::os::{fd::AsRawFd, unix::process::CommandExt};
 use std::process::{Command, Stdio};
 use std::{cell::Cell, env, io, net::UdpSocket, thread};
 
-use ringd_runtime::reactor::start::{self, IoDriverKind};
+use ringd_reactor::start::{self, IoDriverKind};
 
 use super::server::bound_to_this_thread;
 

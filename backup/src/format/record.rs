@@ -22,7 +22,7 @@ use super::encryption::{Identities, Recipients};
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::bounded;
+use ringd_wire_format::bounded;
 use zstd::zstd_safe::{self, CParameter};
 
 const COMPRESSION_LEVEL: i32 = 3;

@@ -7,7 +7,6 @@ use crate::run::progress::StepProgress;
 use crate::run::snapshot::invalid;
 use crate::{Result, blocking};
 use bytes::Bytes;
-use ringd_base::bounded;
 use ringd_client::proto::admin_latest::{AccountSet, ReplicatedChanges, ReplicatedRecord};
 use ringd_proto::depth::decode;
 use ringd_proto::schema::HasSchema;
@@ -17,6 +16,7 @@ use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use ringd_state_machine::state::standby::covers;
+use ringd_wire_format::bounded;
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -160,7 +160,7 @@ fn is_mistyped(path: &str) -> bool {
 
 /// Whether a read failed because of the file itself, as with a bad sector, so that other objects may still be readable.
 fn is_unreadable(error: &io::Error) -> bool {
-    ringd_base::io::disk::is_medium_error(error) || error.kind() == io::ErrorKind::IsADirectory
+    ringd_disk::disk::is_medium_error(error) || error.kind() == io::ErrorKind::IsADirectory
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -5,12 +5,12 @@
 //!
 //! The last row is a minimal server that only receives, writes and replies, as seen by a client on `CPU`.
 
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskOpOutcome, FileId, OpenMode, Operation};
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::disk::{DiskOptions, DurableWriteMethod};
-use ringd_runtime::reactor::log::{DiskIoDriverKind, LogReactor};
-use ringd_runtime::reactor::roles::CpuSet;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, DurableWriteMethod};
+use ringd_reactor::log::{DiskIoDriverKind, LogReactor};
+use ringd_reactor::roles::CpuSet;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;

@@ -2,8 +2,8 @@
 //! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
 use ringd_config::security::{FilePathWithFlag, KeyPair, TlsProtocolSettings, TlsSettings, TlsVersion};
-use ringd_runtime::limits::tls::RECORD_BYTES_MAX;
-use ringd_runtime::tls::TlsContext;
+use ringd_reactor::limits::RECORD_BYTES_MAX;
+use ringd_tls::TlsContext;
 use rustls::ClientConnection;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

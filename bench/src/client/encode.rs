@@ -1,6 +1,6 @@
 //! Protobuf written straight into a buffer, without building messages first.
 
-use ringd_base::varint::varint_length;
+use ringd_wire_format::varint::varint_length;
 
 pub trait ProtobufEncode {
     /// Appends a varint field.

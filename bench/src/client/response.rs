@@ -152,5 +152,5 @@ impl ScannedResponse {
 }
 
 pub fn key_hash(key: &[u8]) -> u32 {
-    ringd_base::io::crc::crc32c(key)
+    ringd_disk::crc::crc32c(key)
 }

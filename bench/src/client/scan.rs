@@ -3,8 +3,8 @@
 
 use super::response::{Detail, Event, KeyValueMetadata, ListedKey, RpcMethod, ScannedResponse, key_hash};
 use super::wire::PREFIX_LENGTH;
-use ringd_base::protobuf::{Head, Value, take_field, take_head};
-use ringd_base::varint::VARINT_BYTES;
+use ringd_wire_format::protobuf::{Head, Value, take_field, take_head};
+use ringd_wire_format::varint::VARINT_BYTES;
 use std::io;
 use std::mem::take;
 

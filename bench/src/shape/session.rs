@@ -7,8 +7,8 @@ use crate::client::{ClientSettings, ConnectionPool, RpcMethod, ScannedResponse, 
 use crate::noise::SeededRng;
 use prost::Message;
 use prost::bytes::Bytes;
-use ringd_base::bounded;
 use ringd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use ringd_wire_format::bounded;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;

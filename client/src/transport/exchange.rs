@@ -58,7 +58,7 @@ pub(crate) fn encode(request: &impl Message, max_bytes: usize) -> Result<Bytes> 
 /// The client's only decoder of responses. prost limits their nesting to 100 levels.
 #[allow(
     clippy::disallowed_methods,
-    reason = "a published package cannot depend on `ringd_base::bounded`"
+    reason = "a published package cannot depend on `ringd_wire_format::bounded`"
 )]
 pub(crate) fn decode<T: Message + Default>(message: Bytes) -> Result<T, AttemptFailure> {
     T::decode(message).map_err(|error| AttemptFailure::Status(Status::internal(error.to_string())))

@@ -8,7 +8,7 @@ use super::requests::{DATA_METHODS, message, room, schema_of, token};
 use super::series::Series;
 use super::server::Port;
 use super::wire::{Wait, Wire};
-use ringd::api::method::Method;
+use ringd_api::method::Method;
 use rustls::version::{TLS12, TLS13};
 use std::net::Shutdown;
 

@@ -3,7 +3,7 @@
 use super::protobuf::varint;
 use super::server::{Port, Server};
 use super::wire::{Wait, Wire};
-use ringd::api::method::Method;
+use ringd_api::method::Method;
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;

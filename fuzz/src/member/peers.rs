@@ -6,14 +6,14 @@ use super::protobuf::{Choices, delimited, integer, varint};
 use super::requests::{message, token};
 use super::series::Series;
 use super::server::{Port, URLS};
-use ringd::api::method::Method;
-use ringd::peers::repair::key_versions;
-use ringd::peers::snapshots::native::messages::{OFFER_PATH, PAGES_PATH, PROBE_PATH, SNAPSHOT_FIELD};
-use ringd::peers::transport::identity::{DELTAS_PIPELINE_PATH, field};
-use ringd::state::entry::decode_entry;
+use ringd_api::method::Method;
+use ringd_peers::repair::key_versions;
+use ringd_peers::snapshots::native::messages::{OFFER_PATH, PAGES_PATH, PROBE_PATH, SNAPSHOT_FIELD};
+use ringd_peers::transport::identity::{DELTAS_PIPELINE_PATH, field};
 use ringd_proto::etcdserverpb::{InternalRaftRequest, LeaseKeepAliveRequest, StatusResponse};
 use ringd_proto::leasepb::LeaseInternalRequest;
 use ringd_proto::schema::HasSchema;
+use ringd_state_machine::state::entry::decode_entry;
 
 const STEPS_MAX: usize = 4;
 const MSG_PROP: u64 = 2;
@@ -45,8 +45,8 @@ const ROUTES: &[(&str, &str, Body)] = &[
         message(series, choices, LeaseInternalRequest::SCHEMA)
     }),
     ("POST", "/ringd/leases", lease_batch),
-    ("GET", ringd::api::assembly::PATH, EMPTY),
-    ("POST", ringd::api::assembly::PATH, join_request),
+    ("GET", ringd_api::assembly::PATH, EMPTY),
+    ("POST", ringd_api::assembly::PATH, join_request),
     ("POST", "/raft", |series, choices| {
         raft_message(series, choices, MSG_PROP)
     }),
@@ -90,7 +90,7 @@ pub fn run(series: &Series, choices: &mut Choices) {
 /// Whether this appends entries that may not decode. The leader's log is then corrupt, so a follower stops, as in etcd.
 /// Proposals get no such exception.
 fn may_corrupt_log(body: &[u8]) -> bool {
-    let Ok(message) = ringd::peer_protocol::wire::decode(body.to_vec().into()) else {
+    let Ok(message) = ringd_log_core::peer_protocol::wire::decode(body.to_vec().into()) else {
         return false;
     };
     let is_request = |data| decode_entry(data, &mut InternalRaftRequest::default()).is_ok();

@@ -6,7 +6,7 @@ use super::protobuf::{Choices, delimited, integer};
 use super::series::Series;
 use super::wire::Wait;
 use flate2::{Compression, write::GzEncoder};
-use ringd::api::method::Method::{self, *};
+use ringd_api::method::Method::{self, *};
 use ringd_proto::ringdpb::ReplicatedChanges;
 use ringd_proto::schema::{self, HasSchema, Schema};
 use std::io::Write;

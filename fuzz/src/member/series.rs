@@ -6,12 +6,12 @@ use super::protobuf::{Generator, delimited, integer};
 use super::server::{Files, Port, Server, URLS};
 use super::wire::{Wait, Wire, wait_for};
 use prost::Message;
-use ringd::api::method::Method;
-use ringd::log_core::core::FatalError;
-use ringd::server::ServerError;
+use ringd_api::method::Method;
+use ringd_log_core::core::FatalError;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::ringdpb::{StandbyChangeResponse, StandbyState, StandbyStatusResponse};
+use ringd_server::ServerError;
 use std::fs;
 use tempfile::TempDir;
 

@@ -2,9 +2,9 @@
 
 use super::cost;
 use super::wire::{IDENTITY, wait_for};
-use ringd::config::Config;
-use ringd::config::parse::{self, CommandLineAction};
-use ringd::server::{self, ServerError, logging};
+use ringd_config::Config;
+use ringd_config::parse::{self, CommandLineAction};
+use ringd_server::{ServerError, logging};
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
@@ -87,7 +87,7 @@ impl Server {
             forbid_dialing();
             let dialed = UnixStream::connect(own_socket).map_err(|error| error.kind());
             assert_eq!(dialed.err(), Some(io::ErrorKind::PermissionDenied));
-            server::run(&config).inspect_err(|error| eprintln!("the member has exited: {error}"))
+            ringd_server::run(&config).inspect_err(|error| eprintln!("the member has exited: {error}"))
         });
         let signals = wait_for("the member's start", || {
             let has_exited = main.is_finished();

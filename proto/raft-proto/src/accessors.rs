@@ -155,7 +155,7 @@ macro_rules! protobuf_message {
                 true
             }
 
-            #[expect(clippy::disallowed_methods, reason = "this crate lies below `ringd_base::bounded`")]
+            #[expect(clippy::disallowed_methods, reason = "this crate lies below `ringd_wire_format::bounded`")]
             fn merge_from(&mut self, input: &mut CodedInputStream<'_>) -> ProtobufResult<()> {
                 let mut bytes = Vec::new();
                 while !input.eof()? {

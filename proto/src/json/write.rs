@@ -3,7 +3,7 @@
 use super::BASE64;
 use crate::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
-use ringd_base::protobuf::{Head, Value, take_field, take_head};
+use ringd_wire_format::protobuf::{Head, Value, take_field, take_head};
 use std::fmt::Write;
 
 /// A streaming transcoder for messages that the server itself encoded: fields in order, repeated values adjacent and no

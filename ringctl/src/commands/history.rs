@@ -13,7 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::SecondsFormat;
 use ringd_backup::KeySelection;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::json;
 use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};

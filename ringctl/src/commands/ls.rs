@@ -5,7 +5,7 @@ use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};
 use crate::source::{Child, Detail, Keyspace, Prefix, Scan, SourceFlags};
 use ringd_client::Bytes;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::json;
 
 #[derive(clap::Args)]

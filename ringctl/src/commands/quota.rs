@@ -7,7 +7,7 @@ use crate::online::terminal;
 use crate::source::overlaps;
 use ringd_client::{Bytes, Client, Error, Method};
 use ringd_config::input::{self, PrefixPattern};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_proto::ringdpb::{
     self as pb, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaPrefixUsage,
     QuotaSetRequest, QuotaSetResponse, QuotaStatus,

@@ -3,7 +3,7 @@
 use super::metrics::Scrape;
 use super::probe::Probe;
 use super::text::bytes;
-use ringd_runtime::limits::{DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
+use ringd_reactor::limits::{DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
 use serde::Serialize;
 use std::fmt;
 

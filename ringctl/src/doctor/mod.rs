@@ -37,7 +37,7 @@ use limits::{HASH_TIMEOUT, SPACE_TIMEOUT, STATUS_TIMEOUT};
 use overview::Overview;
 use probe::Access;
 use ringd_config::input;
-use ringd_engine::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
+use ringd_log_core::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;

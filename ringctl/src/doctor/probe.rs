@@ -15,7 +15,7 @@ use ringd_backup::server_errors::StatusError;
 use ringd_client::proto::admin_latest::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_state_machine::state_table::MemberState;
 use std::time::Duration;
 use std::{fmt, io};

@@ -2,7 +2,7 @@
 
 use super::limits::COLUMNS;
 use crate::online::load::latency;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 pub(super) fn clean(text: impl ToString) -> String {

@@ -7,7 +7,7 @@ use super::recovery::{Namespace, NamespacePhase, RecoveryPlan};
 use super::stored::StoredValue;
 use ringd_backup::revert::{CurrentKeys, Listing};
 use ringd_client::Bytes;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -11,7 +11,7 @@ use super::stored::{StoredValue, kms_key_id};
 use ringd_backup::revert::Listing;
 use ringd_client::Bytes;
 use ringd_client::proto::KeyValue;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::Value;
 use std::collections::BTreeMap;
 

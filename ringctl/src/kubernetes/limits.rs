@@ -22,7 +22,7 @@ pub(crate) enum DecodeError {
     #[error("more than {FIELDS_MAX} fields")]
     TooManyFields,
     #[error("invalid protobuf: {0}")]
-    Protobuf(#[from] ringd_base::protobuf::ProtobufError),
+    Protobuf(#[from] ringd_wire_format::protobuf::ProtobufError),
     #[error("invalid CBOR: {0}")]
     Cbor(&'static str),
     #[error("invalid JSON: {0}")]

@@ -6,7 +6,7 @@ use super::schema::{Field, FieldType, SCHEMA, Shape};
 use super::wire::{WireMessage, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, SecondsFormat};
-use ringd_base::protobuf::{ProtobufError, Value as WireValue};
+use ringd_wire_format::protobuf::{ProtobufError, Value as WireValue};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use super::schema::{OBJECT_META, SCHEMA};
 use super::wire::WireMessage;
 use super::{cbor, compression, protobuf, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

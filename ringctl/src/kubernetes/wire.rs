@@ -1,7 +1,7 @@
 //! Splits a protobuf message into its fields, without a schema.
 
 use super::limits::{DecodeError, FIELDS_MAX};
-use ringd_base::protobuf::{Fields, Value as WireValue};
+use ringd_wire_format::protobuf::{Fields, Value as WireValue};
 
 /// The numbers and values of a message's fields, in their stored order.
 pub(crate) struct WireMessage<'a>(pub Vec<(u64, WireValue<'a>)>);

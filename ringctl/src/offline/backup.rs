@@ -2,7 +2,7 @@
 
 use super::input;
 use crate::progress::Progress;
-use ringd_runtime::backup_hash::{self, BackupError};
+use ringd_conversion::backup_hash::{self, BackupError};
 use std::error::Error;
 use std::path::Path;
 

@@ -8,14 +8,14 @@ use super::output::{self, Format};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::{input, values};
-use ringd_engine::budget::{MemoryBudget, compression_within};
-use ringd_engine::conversion::{
-    self, ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery,
-    ImportExportSummary, SnapAndWalDirs,
+use ringd_conversion::limits::ETCD_QUOTA_BYTES_DEFAULT;
+use ringd_conversion::{
+    ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
+    SnapAndWalDirs,
 };
-use ringd_engine::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
-use ringd_engine::log_core::boot::directory::snap_directory;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_log_core::boot::directory::snap_directory;
+use ringd_log_core::budget::{MemoryBudget, compression_within};
+use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use ringd_storage::pages::CompressionOptions;
 use serde_json::{Value, json};
@@ -115,7 +115,7 @@ fn import_directory(arguments: &ImportArguments, format: Format, timeout: Durati
         lock_timeout: if timeout.is_zero() { Duration::MAX } else { timeout },
         member: name.as_deref().map(|name| ConfiguredMember { name, peer_urls: &[] }),
     };
-    let outcome = conversion::import(&directories, options, &mut progress_bar("importing"))?;
+    let outcome = ringd_conversion::import(&directories, options, &mut progress_bar("importing"))?;
     Ok(match outcome {
         EtcdImportOutcome::Imported(summary) => report(&format!("imported {data}"), "etcd", &summary),
         EtcdImportOutcome::Empty => {
@@ -142,7 +142,7 @@ fn dry_run(
         std::fs::metadata(&path).map_err(|source| DirectoryError::Unreadable { path, source })?;
     }
     let directories = SnapAndWalDirs::new(OsFileSystem, &flags.data_dir, &flags.wal());
-    let outcome = conversion::dry_run(&directories, compression, &mut progress_bar("checking"))?;
+    let outcome = ringd_conversion::dry_run(&directories, compression, &mut progress_bar("checking"))?;
     let (text, outcome) = match outcome {
         DryRunOutcome::Nothing => return report_nothing_to_import(flags, &directories),
         DryRunOutcome::Empty => (
@@ -200,7 +200,7 @@ fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
     if directories.belongs_to_etcd()? {
-        conversion::check_exported(&directories, arguments.etcd_version.unwrap_or(MinorVersion::ours()))?;
+        ringd_conversion::check_exported(&directories, arguments.etcd_version.unwrap_or(MinorVersion::ours()))?;
         stderr_line!("{data} is etcd's data directory; nothing to export");
         return Ok(json!({"outcome": "unchanged"}));
     }
@@ -214,7 +214,7 @@ fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
         return Ok(json!({"outcome": "renamed"}));
     };
     let mut disk = ReadOnlyDisk::open()?;
-    let mut summary = conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
+    let mut summary = ringd_conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
     // The way back must not depend on valid settings.
     let configured = || MemberSettings::read(None).map_or(0, |member| member.quota_backend_bytes);
     let warning = quota_warning(&summary, arguments.quota_backend_bytes.unwrap_or_else(configured));
@@ -250,7 +250,7 @@ fn open(
 ) -> Result<(LockedDataDirectory, SnapAndWalDirs), Box<dyn Error>> {
     let directory = LockedDataDirectory::lock(flags, LockMode::Exclusive, timeout)?;
     let directories = SnapAndWalDirs::new(OsFileSystem, &directory.data, &directory.wal);
-    match conversion::recover(&directories)? {
+    match ringd_conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
         ImportExportRecovery::Discarded => {
             stderr_line!("removed the temporary files of an interrupted etcd data import or export")

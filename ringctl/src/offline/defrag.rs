@@ -3,7 +3,7 @@
 use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{defrag_etcd, disk, log, output};
 use crate::progress::Progress;
-use ringd_engine::log_core::boot::defragment::defragment;
+use ringd_log_core::boot::defragment::defragment;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state_table::Operation;
 use ringd_storage::limits::pages::OPERATIONS;

@@ -1,10 +1,10 @@
 //! Locks a member's data directory and locates its files.
 
 use super::input::InputError;
-use ringd_engine::conversion::SnapAndWalDirs;
-use ringd_engine::log_core::boot::database::OLD_PAGE_FILE;
-use ringd_engine::log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_conversion::SnapAndWalDirs;
+use ringd_log_core::boot::database::OLD_PAGE_FILE;
+use ringd_log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
+use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state_table::{ClusterRole, MemberState, Operation};
 use std::error::Error;
 use std::fs::{File, TryLockError};

@@ -2,9 +2,9 @@
 
 use super::input;
 use crate::progress::Progress;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
 use std::io;
 
 /// A thread-based disk, which works without io_uring.

@@ -3,7 +3,6 @@
 use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{log, output};
 use raft::eraftpb::{ConfChange, ConfChangeType};
-use ringd_base::bounded;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::depth;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
@@ -12,6 +11,7 @@ use ringd_state_machine::state::delta::DeltaDecoder;
 use ringd_state_machine::state::legacy::V2Request;
 use ringd_state_machine::state_table::Operation;
 use ringd_storage::wal::Entry;
+use ringd_wire_format::bounded;
 use std::error::Error;
 use std::time::Duration;
 

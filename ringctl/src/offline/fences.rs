@@ -2,7 +2,7 @@
 //! them would name a destination that may be gone.
 
 use super::database::Database;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_proto::ringdpb::{Fence, StandbyState};
 use ringd_state_machine::state::standby::StandbyTracker;
 

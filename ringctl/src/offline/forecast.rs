@@ -1,8 +1,8 @@
 //! The report of `import --dry-run`.
 
 use ringd_config::limits::MEMORY_BUDGET_MIN;
-use ringd_engine::budget::MemoryBudget;
-use ringd_engine::conversion::{ImportForecast, SpaceForExport};
+use ringd_conversion::{ImportForecast, SpaceForExport};
+use ringd_log_core::budget::MemoryBudget;
 use serde_json::{Value, json};
 
 /// `docs/operating/sizing.md` recommends a memory budget of this many times the index.

@@ -7,8 +7,8 @@
 use super::packing::{Packing, UnpackError, Unpacker, read_start};
 use crate::progress::Activity;
 use crate::temporary::{self, TemporaryFileError};
-use ringd_base::io::file_system::FileSystem;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_disk::file_system::FileSystem;
+use ringd_reactor::disk::OsFileSystem;
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal};

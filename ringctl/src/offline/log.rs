@@ -2,8 +2,8 @@
 
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
-use ringd_base::io::corruption::WAL_REMEDY;
-use ringd_engine::log_core::boot::AppliedState;
+use ringd_log_core::boot::AppliedState;
+use ringd_storage::remedy::WAL_REMEDY;
 use ringd_storage::wal::{self, Options, RecoveredWal, TOKENS};
 use std::error::Error;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::database::Database;
 use super::disk;
-use ringd_engine::log_core::boot::backup::{Backup, BackupRestorer};
+use ringd_log_core::boot::backup::{Backup, BackupRestorer};
 use ringd_state_machine::state::backend::{EtcdDbImportSummary, names};
 use std::error::Error;
 

@@ -1,8 +1,8 @@
 //! Blocking reads of a page file, through a cache.
 
-use ringd_base::io::corruption::REMEDY;
-use ringd_base::io::disk::{Disk, DiskError};
+use ringd_disk::disk::{Disk, DiskError};
 use ringd_storage::pages::{PageCache, PageStore, ReadFailure, Root};
+use ringd_storage::remedy::REMEDY;
 use std::path::PathBuf;
 
 /// The size of the page cache.

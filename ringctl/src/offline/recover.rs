@@ -5,11 +5,11 @@
 
 use super::directory::{DirectoryError, LockMode, check_layout, check_states, lock, names_in};
 use super::output;
-use ringd_engine::assembly::volume::{
+use ringd_log_core::assembly::volume::{
     RECOVERY_ACCEPTED, RECOVERY_ASKED, RECOVERY_FORCED, RECOVERY_OFFERED, RECOVERY_REFUSED, RECOVERY_REQUESTED,
 };
-use ringd_engine::log_core::boot::database::has_files_of_ringd;
-use ringd_engine::log_core::boot::directory::snap_directory;
+use ringd_log_core::boot::database::has_files_of_ringd;
+use ringd_log_core::boot::directory::snap_directory;
 use ringd_state_machine::state_table::Operation;
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@
 use super::disk::ReadOnlyDisk;
 use super::log;
 use super::pages::BlockingPageReader;
-use ringd_engine::log_core::boot::{applied, read_state};
+use ringd_log_core::boot::{applied, read_state};
 use ringd_state_machine::state::{CheckpointChanges, replay};
 use ringd_storage::pages::PageStore;
 use std::error::Error;

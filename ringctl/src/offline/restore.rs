@@ -13,10 +13,10 @@ use clap::ArgAction;
 use ringd_config::assembly::RestoredRevision;
 use ringd_config::cluster::{InitialCluster, has_log};
 use ringd_config::{ConfigError, input, values};
-use ringd_engine::budget::offline_compression;
-use ringd_engine::conversion::link_old_name;
-use ringd_engine::log_core::boot::backup::{Backup, restore};
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_conversion::link_old_name;
+use ringd_log_core::boot::backup::{Backup, restore};
+use ringd_log_core::budget::offline_compression;
+use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::backend::EtcdDbImportSummary;
 use ringd_state_machine::state::members::{Member, initial_members};
 use ringd_state_machine::state_table::Operation;
@@ -228,9 +228,7 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     urls.dedup();
     let cluster = InitialCluster::parse(&arguments.initial_cluster, false)?;
     cluster.check(&arguments.name, &urls)?;
-    ringd_runtime::reactor::lookup::retry_unresolved(|resolve| {
-        cluster.check_addresses(&arguments.name, &urls, resolve)
-    })?;
+    ringd_reactor::lookup::retry_unresolved(|resolve| cluster.check_addresses(&arguments.name, &urls, resolve))?;
     let members = initial_members(&cluster.members, &arguments.initial_cluster_token);
     let own = members.iter().find(|member| member.name == arguments.name);
     let id = own.expect("the check found it").id;

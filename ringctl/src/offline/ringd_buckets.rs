@@ -2,7 +2,7 @@
 
 use super::disk::ReadOnlyDisk;
 use super::pages::{BlockingPageReader, PageError};
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_state_machine::auth::full_name;
 use ringd_state_machine::mvcc::marker::PendingMarker;
 use ringd_state_machine::mvcc::record::KeyValueView;

@@ -2,11 +2,11 @@
 
 use super::directory::{DirectoryError, LockMode, lock, names_in};
 use super::input;
-use ringd_base::io::buffer::ALIGNMENT;
 use ringd_config::cluster::has_log;
-use ringd_engine::conversion::SnapAndWalDirs;
-use ringd_engine::log_core::boot::database::{GUARD_MARK, OLD_PAGE_FILE, PAGE_FILE, has_files_of_ringd};
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_conversion::SnapAndWalDirs;
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_log_core::boot::database::{GUARD_MARK, OLD_PAGE_FILE, PAGE_FILE, has_files_of_ringd};
+use ringd_reactor::disk::OsFileSystem;
 use ringd_storage::pages::is_page_file;
 use std::fs::File;
 use std::io::Read;

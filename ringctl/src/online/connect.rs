@@ -5,7 +5,8 @@ use super::failure::{Failure, Result, exit};
 use super::http::Origin;
 use super::{go, readiness, terminal, tls_check};
 use ringd_client::{Client, ClientBuilder, Error};
-use ringd_runtime::reactor::lookup::{self, dns::Resolver};
+use ringd_reactor::lookup;
+use ringd_reactor::lookup::dns::Resolver;
 use std::time::Duration;
 use tokio::time::Instant;
 

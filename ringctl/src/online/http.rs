@@ -5,7 +5,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::header::{DATE, HOST};
 use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
-use ringd_runtime::reactor::lookup;
+use ringd_reactor::lookup;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;

@@ -5,7 +5,7 @@ use crate::columns::align;
 use crate::online::failure::{Failure, Result};
 use crate::table::size;
 use ringd_client::Method;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_proto::ringdpb::{LaggingWatch, LoadRequest, LoadResponse, LoadRow, MemberProgress};
 use serde_json::{Value, json};
 use std::cmp::Reverse;

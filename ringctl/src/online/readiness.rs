@@ -3,7 +3,7 @@
 use super::http::Origin;
 use super::tls_flags::TlsFlags;
 use futures_util::future::join_all;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::time::Duration;
 
 /// The other checks of `/readyz` also fail on members that serve, such as learners.

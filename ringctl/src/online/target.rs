@@ -10,7 +10,7 @@ use super::failure::{Failure, Result};
 use super::{shell, terminal};
 use ringd_client::proto::{MemberListRequest, StatusRequest};
 use ringd_client::{Client, Error};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::fmt;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;

@@ -6,7 +6,7 @@
 use super::http::{Origin, Socket};
 use super::tls_flags::TlsFlags;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};

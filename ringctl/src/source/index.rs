@@ -7,8 +7,8 @@ use super::limits::{BLOCK_BYTES, SORT_BYTES_MAX};
 use super::spool::{self, Spool};
 use crate::online::failure::{Failure, Result};
 use prost::Message;
-use ringd_base::bounded;
 use ringd_client::Bytes;
+use ringd_wire_format::bounded;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 

@@ -4,11 +4,11 @@ use super::segment::{self, Segment};
 use crate::offline::forecast;
 use crate::offline::member_settings::MemberSettings;
 use crate::progress::Progress;
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::file_system::FileSystem;
-use ringd_engine::budget::{MemoryBudget, compression_within};
-use ringd_engine::conversion::{self, DryRunOutcome, SnapAndWalDirs};
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_conversion::{DryRunOutcome, SnapAndWalDirs};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::budget::{MemoryBudget, compression_within};
+use ringd_reactor::disk::OsFileSystem;
 use ringd_storage::wal::offline::is_created_by_ringd;
 use ringd_storage::wal::{Metadata, WalRecordPayload};
 use std::error::Error;
@@ -102,7 +102,7 @@ impl MemberDirectory {
             (bar.get_or_insert_with(|| Progress::of("checking", total))).set_position(bytes);
             ControlFlow::Continue(())
         };
-        match conversion::dry_run(&directories, compression, &mut progress) {
+        match ringd_conversion::dry_run(&directories, compression, &mut progress) {
             Ok(DryRunOutcome::Imports(found)) => DryRun {
                 pause: Some(found.pause),
                 warnings: forecast::warnings(&found, &MemoryBudget::on_this_machine(settings.memory_budget, 0), quota),

@@ -37,7 +37,7 @@ use evaluation::{Inputs, Verdict};
 use log::Gap;
 use member::{Member, Usage};
 use report::Report;
-use ringd_engine::budget::compression_within;
+use ringd_log_core::budget::compression_within;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use snapshot::Snapshot;
 use spool::{Spool, UnnamedFile};

@@ -5,9 +5,9 @@
 use crate::offline::disk;
 use crate::table::size;
 use crate::temporary;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, OpenMode, Operation};
-use ringd_base::io::file_system::FileSystem;
-use ringd_runtime::reactor::disk::{OsFileSystem, ThreadPoolDisk};
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, OpenMode, Operation};
+use ringd_disk::file_system::FileSystem;
+use ringd_reactor::disk::{OsFileSystem, ThreadPoolDisk};
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;

@@ -10,7 +10,7 @@ use crate::offline::data_file::DataFile;
 use crate::offline::pages::BlockingPageReader;
 use crate::offline::ringd_buckets::RingdBuckets;
 use bytes::Bytes;
-use ringd_engine::log_core::boot::read_state;
+use ringd_log_core::boot::read_state;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
 use ringd_state_machine::mvcc::index::KeyIndexTree;

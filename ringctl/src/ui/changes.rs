@@ -11,7 +11,7 @@ use crate::source::RevertCommand;
 use crate::source::{Keyspace, Lookup, Merge, Merged, Scan, SortedKeys, StoredKeys, revisions};
 use ringd_client::Bytes;
 use ringd_client::proto::KeyValue;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use tokio::task::yield_now;

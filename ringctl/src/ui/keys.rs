@@ -7,7 +7,7 @@ use crate::source::{Child, Keyspace, Scan};
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::{Event, RangeRequest, WatchCreateRequest};
 use ringd_client::{Bytes, Client, Watcher};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result};
 use crate::source::Keyspace;
 use crate::table::size;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_proto::ringdpb::UsageRequest;
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use serde_json::{Value, json};

@@ -8,19 +8,19 @@ use aws_lc_rs::{constant_time, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::{HashParts, Version};
-use ringd_engine::assembly::presence::Applicant;
+use ringd_log_core::assembly::presence::Applicant;
 use serde::{Deserialize, Serialize};
 
 /// The public parameters of root's hash.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Challenge {
+pub struct Challenge {
     cost: u32,
     salt: [u8; 16],
 }
 
 impl Challenge {
     /// The proof for a request of `applicant`, or `None` if the cost is invalid. This computes a bcrypt hash.
-    pub(crate) fn prove(&self, password: &str, applicant: &Applicant) -> Option<String> {
+    pub fn prove(&self, password: &str, applicant: &Applicant) -> Option<String> {
         let hash = bcrypt::hash_with_salt(password, self.cost, self.salt).ok()?;
         Some(RootHash(hash).sign(applicant))
     }

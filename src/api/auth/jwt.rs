@@ -14,8 +14,8 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ringd_config::auth::TokenKind;
-use ringd_runtime::reactor::serve;
-use ringd_runtime::tls::{LoadedTlsFile, ReloadableFileValue, TlsError};
+use ringd_reactor::serve;
+use ringd_tls::{LoadedTlsFile, ReloadableFileValue, TlsError};
 use rustls::pki_types::PrivateKeyDer;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -34,7 +34,7 @@ pub(crate) struct VerifyOnlyKey;
 
 /// The claims of a JWT.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub(in crate::api) struct Claims {
+pub(crate) struct Claims {
     /// The user that the token was issued to.
     pub username: String,
     /// The auth revision at which the token was issued.
@@ -75,7 +75,7 @@ enum SigningKey {
 }
 
 /// The JWT signing and verification keys of one algorithm.
-pub(crate) struct JwtKeys {
+pub struct JwtKeys {
     /// The value of the JWT's `alg` header.
     algorithm: &'static str,
     pair: SigningKey,
@@ -239,7 +239,7 @@ fn pair(kind: &SignatureScheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, K
 }
 
 /// Issues and verifies JWTs. Each serve core has its own provider.
-pub(in crate::api) struct JwtProvider {
+pub(crate) struct JwtProvider {
     ttl: Duration,
     keys: RefCell<Arc<JwtKeys>>,
     /// Cache of verified tokens: checking a signature costs more than serving a request.
@@ -247,10 +247,10 @@ pub(in crate::api) struct JwtProvider {
 }
 
 /// The JWT key files and the keys last loaded from them.
-pub(crate) type KeyFiles = ReloadableFileValue<JwtKeys>;
+pub type KeyFiles = ReloadableFileValue<JwtKeys>;
 
 /// Loads the configured key files. `None` unless tokens are JWTs.
-pub(crate) fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
+pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
     let TokenKind::Jwt(settings) = tokens else {
         return Ok(None);
     };
@@ -270,7 +270,7 @@ pub(crate) fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
 }
 
 /// Reloads the keys when their files change, until the provider is dropped.
-pub(in crate::api) async fn reload_periodically(tokens: Weak<JwtProvider>, mut files: KeyFiles) {
+pub(crate) async fn reload_periodically(tokens: Weak<JwtProvider>, mut files: KeyFiles) {
     loop {
         serve::sleep(JWT_KEY_RELOAD_INTERVAL).await;
         let is_new;

@@ -2,6 +2,6 @@
 //!
 //! `core::access::authn` identifies the user of a call with these, and `services::auth` implements the Auth service.
 
-pub(crate) mod join_proof;
-pub(crate) mod jwt;
-pub(crate) mod passwords;
+pub mod join_proof;
+pub mod jwt;
+pub mod passwords;

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::{HashParts, Version};
 use ringd_config::limits::PASSWORD_MAX_BYTES;
-use ringd_runtime::reactor::serve::HEAVY_LANES;
+use ringd_reactor::serve::HEAVY_LANES;
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -18,7 +18,7 @@ const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 
 /// Why a new password could not be hashed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PasswordHashError {
+pub enum PasswordHashError {
     #[error("{TOO_LONG}")]
     TooLong,
     #[error(transparent)]
@@ -30,7 +30,7 @@ pub(crate) const COMMON_LANE: usize = 0;
 
 /// One serve core's bcrypt hasher and cache of verified passwords. Its methods are slow and must run on a worker
 /// thread.
-pub(crate) struct PasswordHasher {
+pub struct PasswordHasher {
     cost: u32,
     key: hmac::Key,
     verified: Mutex<HashSet<[u8; 32]>>,
@@ -40,7 +40,7 @@ pub(crate) struct PasswordHasher {
 
 impl PasswordHasher {
     /// `cost` is the bcrypt cost for new hashes.
-    pub(crate) fn new(cost: u32) -> PasswordHasher {
+    pub fn new(cost: u32) -> PasswordHasher {
         PasswordHasher {
             cost,
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
@@ -50,7 +50,7 @@ impl PasswordHasher {
     }
 
     /// Hashes a new password, base64-encoded as in the raft request.
-    pub(crate) fn hash(&self, password: &str) -> Result<String, PasswordHashError> {
+    pub fn hash(&self, password: &str) -> Result<String, PasswordHashError> {
         if password.len() > PASSWORD_MAX_BYTES {
             return Err(PasswordHashError::TooLong);
         }
@@ -74,7 +74,7 @@ impl PasswordHasher {
     }
 
     /// Whether `password` matches `hash`. Without a hash the result is false, and takes just as long.
-    pub(crate) fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
+    pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
         let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
             let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
             // Verify and discard the result, so that an unknown user takes as long as a known one.

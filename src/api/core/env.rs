@@ -5,15 +5,15 @@ use super::call::slots::{InFlightPermit, InFlightSemaphore};
 use super::observers::call_metrics::LocalMetrics;
 use super::reads::read_path::ReadPath;
 use super::settings::ApiSettings;
-use crate::api::encode::Identity;
+use crate::encode::Identity;
 use crate::limits::diagnostics::SCRAPES_MAX;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_proto::etcdserverpb::ResponseHeader;
-use ringd_runtime::net::Net;
 use std::time::{Duration, Instant};
 
 /// A serve core's settings and metrics, and how far it is in its startup or shutdown.
-pub(in crate::api) struct CoreEnv {
+pub(crate) struct CoreEnv {
     pub settings: ApiSettings,
     /// This thread's index among the serve cores.
     pub number: usize,
@@ -54,7 +54,7 @@ impl CoreEnv {
 
     /// Whether a shutdown has lasted so long that calls no longer wait for other members.
     pub(crate) fn has_given_up(&self) -> bool {
-        let limit = ringd_engine::limits::shutdown_commit_time(self.settings.member.election_timeout);
+        let limit = ringd_log_core::limits::shutdown_commit_time(self.settings.member.election_timeout);
         self.stopping_since.is_some_and(|since| since.elapsed() >= limit)
     }
 

@@ -9,7 +9,7 @@ use ringd_state_machine::state::authz;
 
 /// A request that names keys.
 #[derive(Clone, Copy)]
-pub(in crate::api) enum KeyedRequest<'a> {
+pub(crate) enum KeyedRequest<'a> {
     Range(&'a RangeRequest),
     Put(&'a PutRequest),
     Delete(&'a DeleteRangeRequest),
@@ -20,7 +20,7 @@ pub(in crate::api) enum KeyedRequest<'a> {
 
 /// The keys of one operation or compare.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct KeyAccess<'a> {
+pub(crate) struct KeyAccess<'a> {
     pub key: &'a [u8],
     pub range_end: &'a [u8],
     /// The bytes that a write stores. `None` for a read.

@@ -27,10 +27,10 @@ mod env;
 mod handle;
 pub(super) mod keyed;
 mod log;
-pub(crate) mod observers;
+pub mod observers;
 mod peer_link;
-pub(crate) mod reads;
-pub(crate) mod settings;
+pub mod reads;
+pub mod settings;
 mod watch;
 mod wiring;
 
@@ -39,7 +39,7 @@ pub(super) use access::confirm::ViewBasis;
 pub(crate) use access::password_job::run_password_job;
 pub(crate) use call::caller::Caller;
 pub(super) use call::context::unary;
-pub(crate) use call::context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption};
+pub use call::context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption};
 pub(super) use call::table::{Calls, RequestState};
 pub(super) use env::CoreEnv;
 pub(super) use handle::{InProcessCall, InProcessClient, InProcessStream};
@@ -50,7 +50,7 @@ pub(super) use observers::call_metrics::LocalMetrics;
 pub(crate) use observers::slow_log::RaftWaitProgress;
 pub(super) use peer_link::PeerLink;
 pub(super) use reads::read_path::ReadPath;
-pub(crate) use settings::ApiSettings;
+pub use settings::ApiSettings;
 pub(super) use watch::progress_hints::ProgressHints;
 pub(crate) use watch::watches::Request as WatchesRequest;
 pub(super) use watch::watches::Watches;
@@ -63,14 +63,14 @@ use access::delayed::DelayedRequests;
 use bytes::Bytes;
 use log::client::LogClient;
 use observers::CallObservers;
+use ringd_grpc_server::{Connections, HttpExchangeId, Net};
 use ringd_proto::etcdserverpb::ResponseHeader;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{Connections, HttpExchangeId, Net};
 use ringd_state_machine::state::compaction_hash::CompactionHasher;
 
 /// The handlers of gRPC calls and HTTP requests. A trait, so that this module does not depend on them.
-pub(crate) trait RequestHandlers {
+pub trait RequestHandlers {
     /// Handles a request message; the response may follow later. An error completes the call with that status.
     fn call(
         &self,
@@ -101,7 +101,7 @@ pub(crate) trait RequestHandlers {
 }
 
 /// The API state of one serve core.
-pub(crate) struct ApiCore {
+pub struct ApiCore {
     services: &'static dyn RequestHandlers,
     env: CoreEnv,
     admission: CallAdmission,
@@ -141,7 +141,7 @@ pub(super) struct HasherParts<'a> {
 
 /// A task's access to the parts of its serve core.
 #[derive(Clone)]
-pub(crate) struct CoreHandle {
+pub struct CoreHandle {
     connections: Connections<ApiCore>,
 }
 

@@ -4,13 +4,13 @@ use super::call::slots::{InFlightPermit, InFlightSemaphore};
 use crate::limits::diagnostics::RESTART_CHECKS_MAX;
 use crate::limits::repair::KEY_VERSION_REQUESTS_MAX;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
-use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::peers::transport::{PeerClient, Transport};
+use ringd_peers::transport::identity::LocalMemberIdentity;
+use ringd_peers::transport::{PeerClient, Transport};
+use ringd_reactor::serve::SocketStream;
 use ringd_rpc::http::http1;
-use ringd_runtime::reactor::serve::SocketStream;
 
 /// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
-pub(in crate::api) struct PeerLink {
+pub(crate) struct PeerLink {
     pub client: PeerClient,
     /// The raft transport; set only on the thread that serves peer connections.
     transport: Option<Transport>,

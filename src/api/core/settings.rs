@@ -2,22 +2,22 @@
 
 use super::observers::audit::AuditCounters;
 use super::observers::load::LoadMeasurementRequest;
-use crate::api::assembly::AssemblyStatus;
-use crate::api::encode::Identity;
-use crate::api::http::response::ListenerRole;
-use crate::api::member_files::MemberFiles;
-use crate::api::read::memory::ReadMemoryBudget;
-use crate::peers::transport::counters::TransportMetrics;
-use crate::peers::transport::identity::LocalMemberIdentity;
-use ringd_base::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
+use crate::assembly::AssemblyStatus;
+use crate::counters::{KeyPrefixMetrics, Registry, ScrubMetrics};
+use crate::encode::Identity;
+use crate::http::response::ListenerRole;
+use crate::member_files::MemberFiles;
+use crate::read::memory::ReadMemoryBudget;
 use ringd_config::auth::AuthConfig;
 use ringd_config::feature_gates::FeatureGates;
 use ringd_config::http_access::BrowserAccessPolicy;
-use ringd_engine::budget::LiveBudget;
-use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_flow::{BackgroundBudget, FlowPolicy, MemberBacklog, WriteLimits};
-use ringd_runtime::reactor::activity::ThreadStats;
+use ringd_log_core::budget::LiveBudget;
+use ringd_log_core::mailbox::messages::Status as MemberStatus;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_peers::transport::counters::TransportMetrics;
+use ringd_peers::transport::identity::LocalMemberIdentity;
+use ringd_reactor::activity::ThreadStats;
 use ringd_state_machine::state::version::{ClusterVersionCap, MinorVersion};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 /// The API's configuration and shared handles.
 #[derive(Clone, Debug)]
-pub(crate) struct ApiSettings {
+pub struct ApiSettings {
     pub member: MemberSettings,
     pub requests: RequestSettings,
     pub flow: FlowSettings,
@@ -41,7 +41,7 @@ pub(crate) struct ApiSettings {
 
 /// What responses report about this member, and what the log core publishes to all serve cores.
 #[derive(Clone, Debug)]
-pub(crate) struct MemberSettings {
+pub struct MemberSettings {
     /// The cluster and member ids for response headers.
     pub identity: Identity,
     /// The etcd version that this member reports.
@@ -62,7 +62,7 @@ pub(crate) struct MemberSettings {
 
 impl MemberSettings {
     /// The old etcd version at which this imported member holds the cluster version; `None` if there is no hold.
-    pub(in crate::api) fn held_version(&self, status: &MemberStatus) -> Option<MinorVersion> {
+    pub(crate) fn held_version(&self, status: &MemberStatus) -> Option<MinorVersion> {
         self.version_hold
             .as_ref()?
             .version_at(status.cluster_version.as_deref())
@@ -71,7 +71,7 @@ impl MemberSettings {
 
 /// The limits of a request, for its validation and its way to the log core.
 #[derive(Clone, Debug)]
-pub(crate) struct RequestSettings {
+pub struct RequestSettings {
     /// The base of request ids. Differs between restarts, so that ids are not reused.
     pub first_id: u64,
     /// `--max-txn-ops`.
@@ -84,7 +84,7 @@ pub(crate) struct RequestSettings {
 
 /// The inputs of flow control.
 #[derive(Clone, Debug)]
-pub(crate) struct FlowSettings {
+pub struct FlowSettings {
     /// Limits on the writes that all serve cores have in flight.
     pub write_limits: WriteLimits,
     /// The writes that all serve cores have in flight.
@@ -97,7 +97,7 @@ pub(crate) struct FlowSettings {
 
 /// The budgets from which calls reserve memory.
 #[derive(Clone, Debug)]
-pub(crate) struct MemorySettings {
+pub struct MemorySettings {
     /// The member's memory budget.
     pub budget: LiveBudget,
     /// The memory budget of long reads, shared by all serve cores.
@@ -106,7 +106,7 @@ pub(crate) struct MemorySettings {
 
 /// The settings of the watch hub.
 #[derive(Clone, Debug)]
-pub(crate) struct WatchSettings {
+pub struct WatchSettings {
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
     /// `--watch-eager-progress`.
@@ -115,7 +115,7 @@ pub(crate) struct WatchSettings {
 
 /// What each listener serves over plain HTTP, and to whom.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpSettings {
+pub struct HttpSettings {
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
     /// The role of each listener, by listener index.
@@ -128,7 +128,7 @@ pub(crate) struct HttpSettings {
 
 /// The settings of HTTP requests to and from other members.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerSettings {
+pub struct PeerSettings {
     /// The identity that this member presents to its peers.
     pub local: LocalMemberIdentity,
     /// The state of the cluster's assembly; set only with `--initial-cluster-state=auto`.
@@ -137,7 +137,7 @@ pub(crate) struct PeerSettings {
 
 /// The counters that `/metrics` reports.
 #[derive(Clone, Debug)]
-pub(crate) struct MetricsSources {
+pub struct MetricsSources {
     /// The metrics of all serve cores.
     pub registry: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.
@@ -154,7 +154,7 @@ pub(crate) struct MetricsSources {
 
 /// The inputs of the slow request log, the Diagnostics service and `/debug/restart`.
 #[derive(Clone, Debug)]
-pub(crate) struct DiagnosticsSettings {
+pub struct DiagnosticsSettings {
     /// `--warning-apply-duration`: a request that takes longer is logged.
     pub slow_request_threshold: Duration,
     /// `--warning-unary-request-duration`.

@@ -13,16 +13,16 @@ use super::observers::spans::Tracer;
 use super::reads::pins::ReadPins;
 use super::reads::store::MvccStoreHandle;
 use super::{ApiCore, ApiSettings, CoreEnv, CoreHandle, LocalMetrics, PeerLink, ReadPath, RequestHandlers, Watches};
-use crate::api::auth::jwt::KeyFiles;
-use crate::api::error;
-use crate::api::leases::Leases;
-use crate::api::read::records::PageReader;
-use crate::peers::transport::Transport;
-use ringd_base::metrics::PerCoreKeyPrefixMetrics;
+use crate::auth::jwt::KeyFiles;
+use crate::counters::PerCoreKeyPrefixMetrics;
+use crate::error;
+use crate::leases::Leases;
+use crate::read::records::PageReader;
 use ringd_config::auth::{JwtConfig, TokenKind};
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::mailbox::Sender;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_peers::transport::Transport;
+use ringd_reactor::mailbox::Sender;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -31,7 +31,7 @@ use std::time::Duration;
 impl ApiCore {
     /// The API state of serve core `number`, which reads `store` through `pages` and reaches the log core through
     /// `requests`.
-    pub(crate) fn new(
+    pub fn new(
         services: &'static dyn RequestHandlers,
         settings: ApiSettings,
         store: Arc<MvccStoreHandle>,
@@ -67,39 +67,39 @@ impl ApiCore {
     }
 
     /// Stores the handle through which async tasks reach this `ApiCore` and its connections.
-    pub(crate) fn attach(&mut self, handle: CoreHandle) {
+    pub fn attach(&mut self, handle: CoreHandle) {
         self.env.handle = Some(handle);
     }
 
     /// Enables or disables distributed tracing.
-    pub(crate) fn trace(&mut self, tracer: Option<Tracer>) {
+    pub fn trace(&mut self, tracer: Option<Tracer>) {
         self.calls.tracer = tracer;
     }
 
     /// Issues and verifies JWTs with the keys in `files`, if `--auth-token` selects them.
-    pub(crate) fn sign_tokens(&mut self, files: KeyFiles) {
+    pub fn sign_tokens(&mut self, files: KeyFiles) {
         if let TokenKind::Jwt(JwtConfig { ttl, .. }) = self.env.settings.auth.tokens {
             self.authenticator.enable_jwt(files, ttl);
         }
     }
 
     /// Makes this thread pass the raft connections of peers to `transport`.
-    pub(crate) fn serve_peers(&mut self, transport: Transport) {
+    pub fn serve_peers(&mut self, transport: Transport) {
         self.peers.set_transport(transport);
     }
 
     /// When the next timer of the watches is due.
-    pub(crate) fn next_watch_tick(&self) -> Option<Duration> {
+    pub fn next_watch_tick(&self) -> Option<Duration> {
         self.watches.next_tick()
     }
 
     /// The leader's ID; 0 if unknown.
-    pub(crate) fn leader(&self) -> u64 {
+    pub fn leader(&self) -> u64 {
         self.env.leader()
     }
 
     /// Runs the timer of the watches if it is due.
-    pub(crate) fn watch_tick(&mut self, now: Duration) {
+    pub fn watch_tick(&mut self, now: Duration) {
         let pinned = self.reads.index.pin();
         let view = pinned.view();
         let is_stale = self.authenticator.is_stale(view);
@@ -109,7 +109,7 @@ impl ApiCore {
 
     /// Applies the current memory budget, evicts idle pages from the page cache, and updates the memory gauges. Called
     /// periodically.
-    pub(crate) fn count_memory(&mut self, net: &Net) {
+    pub fn count_memory(&mut self, net: &Net) {
         let budget = self.env.settings.memory.budget.current();
         self.log.writes.set_bytes_limit(budget.log_core.pending_max / 2);
         self.reads
@@ -129,22 +129,18 @@ impl ApiCore {
     }
 
     /// Whether this serve core is shutting down.
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.env.is_stopping()
     }
 
     /// Ends a shutdown once the last connection has closed.
-    pub(crate) fn detach(&mut self) {
+    pub fn detach(&mut self) {
         self.peers.client.stop();
         self.env.handle = None;
     }
 
     /// Connects this thread to its queue of load measurement requests, and to the audit log if there is one.
-    pub(crate) fn connect_observers(
-        &mut self,
-        measurements: Receiver<LoadMeasurementRequest>,
-        auditor: Option<Auditor>,
-    ) {
+    pub fn connect_observers(&mut self, measurements: Receiver<LoadMeasurementRequest>, auditor: Option<Auditor>) {
         let metrics = self.env.settings.metrics.prefixes.clone();
         let metrics = metrics.map(|metrics| PerCoreKeyPrefixMetrics::new(metrics, self.env.number));
         self.observers.load.connect(measurements, metrics);
@@ -152,13 +148,13 @@ impl ApiCore {
     }
 
     /// Logs the audited calls that are still pending, and lets the audit log's writer thread exit.
-    pub(crate) fn close_audit_log(&mut self) {
+    pub fn close_audit_log(&mut self) {
         self.observers.auditor.take().into_iter().for_each(Auditor::close);
     }
 
     /// Fails all requests in flight after the log core has exited, so that their connections can close. Requests that
     /// are sent as a consequence fail the next time this function is called.
-    pub(crate) fn log_core_ended(&mut self, net: &mut Net) {
+    pub fn log_core_ended(&mut self, net: &mut Net) {
         for key in self.log.keys() {
             let waiter = self.log.remove(key, net.now());
             self.call_parts().fail_waiter(net, waiter, &error::stopped());
@@ -166,7 +162,7 @@ impl ApiCore {
     }
 
     /// Fails the requests that have exceeded the request timeout. Called periodically.
-    pub(crate) fn expire_requests(&mut self, net: &mut Net) {
+    pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
         self.resume_delayed(net);
         self.peers.client.close_idle();
@@ -178,7 +174,7 @@ impl ApiCore {
     }
 
     /// Starts the load measurements that were requested, and expires audit records. Called periodically.
-    pub(crate) fn tick_observers(&mut self, now: Duration) {
+    pub fn tick_observers(&mut self, now: Duration) {
         let (mut parts, watches) = self.watch_parts();
         parts.tick_observers(watches, now);
     }

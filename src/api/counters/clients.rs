@@ -1,7 +1,7 @@
 //! Request counts by the API version that clients declare.
 
-use super::cell::Cell;
-use crate::limits::METRICS_CLIENT_VERSIONS;
+use crate::limits::diagnostics::METRICS_CLIENT_VERSIONS;
+use ringd_metrics::Cell;
 use std::sync::OnceLock;
 
 /// The label for clients that declare no version, and for versions beyond the table's capacity.

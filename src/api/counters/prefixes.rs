@@ -3,9 +3,10 @@
 //! The label values are shared by all serve cores, so their number is bounded for the member. They are never
 //! released: a counter that vanished and returned would break Prometheus' rates.
 
-use super::cell::Cell;
-use crate::limits::{METRICS_PREFIXES_MAX, PREFIX_BYTES_MAX};
+use crate::limits::diagnostics::METRICS_PREFIXES_MAX;
 use hashbrown::HashMap;
+use ringd_keys::matched_prefix;
+use ringd_metrics::Cell;
 use std::sync::{Arc, OnceLock};
 
 /// The values of the `method` label.
@@ -122,29 +123,9 @@ impl PerCoreKeyPrefixMetrics {
     }
 }
 
-/// The start of `key` that `pattern` matches. A `*` matches up to the next `/`.
-pub fn matched_prefix<'k>(pattern: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
-    let mut literals = pattern.split(|byte| *byte == b'*');
-    let mut rest = key.strip_prefix(literals.next()?)?;
-    for literal in literals {
-        rest = rest[rest.iter().position(|byte| *byte == b'/')?..].strip_prefix(literal)?;
-    }
-    Some(&key[..key.len() - rest.len()]).filter(|prefix| prefix.len() <= PREFIX_BYTES_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wildcard_matches_one_level() {
-        let matched = |pattern: &str, key: &str| matched_prefix(pattern.as_bytes(), key.as_bytes()).map(<[u8]>::len);
-        assert_eq!(matched("/a/*/", "/a/bb/c/d"), Some(6));
-        assert_eq!(matched("/*/b/*/", "/a/b/c/d"), Some(7));
-        assert_eq!(matched("/a", "/ab"), Some(2));
-        assert_eq!(matched("/a/*/", "/a/b"), None);
-        assert_eq!(matched("/*/b/", "/a/c/b/"), None);
-    }
 
     #[test]
     fn cores_share_a_bounded_set_of_labels() {

@@ -1,9 +1,9 @@
 //! The metrics of the serve cores. Each writes only its own, and can read those of all.
 
-use super::cell::Cell;
 use super::clients::ClientVersions;
-use super::histogram::{SharedHistogram, exponential};
-use super::latency::LatencyHistogram;
+use ringd_metrics::Cell;
+use ringd_metrics::LatencyHistogram;
+use ringd_metrics::{SharedHistogram, exponential};
 
 /// gRPC's status codes, by number.
 pub const CODES: [&str; 17] = [

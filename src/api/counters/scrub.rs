@@ -1,6 +1,6 @@
 //! The scrubber's metrics, which its serve core writes and any other may read.
 
-use super::cell::Cell;
+use ringd_metrics::Cell;
 
 /// The scrubber's progress and findings since startup.
 #[derive(Debug, Default)]

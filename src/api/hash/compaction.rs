@@ -5,13 +5,13 @@
 //! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::{KvHistoryReader, ValueReadMode};
-use crate::api::core::reads::store::MvccStoreHandle;
-use crate::api::core::{HasherParts, TaskExit};
-use crate::api::error;
-use ringd_engine::limits::PIN_AGE_MAX;
-use ringd_engine::log_core::mailbox::messages::Request;
+use crate::core::reads::store::MvccStoreHandle;
+use crate::core::{HasherParts, TaskExit};
+use crate::error;
+use ringd_log_core::limits::PIN_AGE_MAX;
+use ringd_log_core::mailbox::messages::Request;
 use ringd_proto::interval::RangeEnd;
-use ringd_runtime::reactor::serve;
+use ringd_reactor::serve;
 use ringd_state_machine::limits::INDEX_SLICE_ENTRIES;
 use ringd_state_machine::mvcc::compactions::{Compaction, KvHash};
 use ringd_state_machine::mvcc::index::{NEWEST, ResumeKey};
@@ -100,7 +100,7 @@ async fn hash(
 }
 
 /// Makes this serve core hash every compaction from now on.
-pub(in crate::api) fn enable(parts: &mut HasherParts<'_>) {
+pub(crate) fn enable(parts: &mut HasherParts<'_>) {
     // Retry until the compact revision is stable: a compaction published before pinning may already remove records.
     while parts.reads.pins.hashed_through() != Some(parts.reads.compact_revision()) {
         parts.reads.pins.set_hashed_through(parts.reads.compact_revision());
@@ -110,14 +110,14 @@ pub(in crate::api) fn enable(parts: &mut HasherParts<'_>) {
 
 /// Restarts compaction hashing after the store was replaced. A hash in progress on the old store stops by itself and
 /// restarts then.
-pub(in crate::api) fn restart(parts: &mut HasherParts<'_>) {
+pub(crate) fn restart(parts: &mut HasherParts<'_>) {
     if parts.hasher.is_some() {
         enable(parts);
     }
 }
 
 /// Starts hashing the next compaction, if there is one and no hash is in progress.
-pub(in crate::api) fn poll(parts: &mut HasherParts<'_>) {
+pub(crate) fn poll(parts: &mut HasherParts<'_>) {
     let Some(hasher) = parts.hasher.take() else {
         return;
     };

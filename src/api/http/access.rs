@@ -7,12 +7,7 @@ use ringd_rpc::grpc::quote;
 use ringd_rpc::http::http1::Request;
 
 /// The response with which a listener refuses a request, if it does.
-pub(crate) fn refusal(
-    policy: &BrowserAccessPolicy,
-    role: ListenerRole,
-    is_tls: bool,
-    request: &Request,
-) -> Option<Response> {
+pub fn refusal(policy: &BrowserAccessPolicy, role: ListenerRole, is_tls: bool, request: &Request) -> Option<Response> {
     let host = hostname(request.host());
     if role == ListenerRole::Client && !is_tls && !policy.is_host_allowed(host) {
         return Some(misdirected(host));

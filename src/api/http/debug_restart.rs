@@ -5,13 +5,13 @@
 //! anew.
 
 use super::response::{AllowedOrigin, Response, respond};
-use crate::api::core::{CoreEnv, CoreHandle, PeerLink, query};
-use crate::api::member_files::MemberFiles;
-use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::peers::transport::{PeerClient, PeerRequest};
-use ringd_engine::log_core::mailbox::rpc;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve;
+use crate::core::{CoreEnv, CoreHandle, PeerLink, query};
+use crate::member_files::MemberFiles;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::transport::identity::LocalMemberIdentity;
+use ringd_peers::transport::{PeerClient, PeerRequest};
+use ringd_reactor::serve;
 use serde_json::{Map, Value, json};
 use std::future::poll_fn;
 use std::task::Poll;

@@ -1,8 +1,8 @@
 //! `/debug/vars`: the variables that etcd publishes through Go's `expvar`.
 
 use super::response::Response;
-use ringd_base::metrics::ProcessStats;
-use ringd_engine::log_core::mailbox::messages::Status;
+use ringd_log_core::mailbox::messages::Status;
+use ringd_metrics::ProcessStats;
 use serde_json::{Map, Value, json};
 
 /// Renders the `/debug/vars` response. `raft.status` is null if the log core did not respond.

@@ -1,8 +1,8 @@
 //! The checks behind `/health`, `/livez` and `/readyz`, and their responses.
 
 use super::response::{Response, TEXT};
-use ringd_engine::log_core::mailbox::messages::Status;
-use ringd_engine::log_core::mailbox::profile::{Impairment, MemberRole};
+use ringd_log_core::mailbox::messages::Status;
+use ringd_log_core::mailbox::profile::{Impairment, MemberRole};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::standby::StandbyError;
 use ringd_state_machine::state_table::MemberState;

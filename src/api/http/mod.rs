@@ -3,13 +3,13 @@
 //! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
 //! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
 
-pub(crate) mod access;
+pub mod access;
 mod debug_restart;
 mod debug_vars;
 mod gateway;
 mod health;
 pub(super) mod metrics;
-pub(crate) mod response;
+pub mod response;
 mod startup_probe;
 
 use super::core::settings::MemberSettings;
@@ -23,13 +23,13 @@ use super::peers::profiles::VersionQuery;
 use super::repair::{hash_kv, key_versions};
 use health::{CheckFailure, Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
-use ringd_engine::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
+use ringd_log_core::mailbox::rpc;
+use ringd_reactor::activity::progress::Progress;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::activity::progress::Progress;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::version::storage_version;
 use ringd_state_machine::state_table::{MemberState, Operation};
 use std::time::Duration;
@@ -158,7 +158,7 @@ pub(super) fn streams_body(request: &http1::Request) -> bool {
 }
 
 /// The status and the body with which a member that belongs to no cluster responds to a probe.
-pub(crate) fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
+pub fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
     let response = match route(ListenerRole::Metrics, false, request) {
         Route::Endpoint(endpoint) => endpoint.while_waiting(reason),
         Route::Call(_) | Route::RestartCheck | Route::Options | Route::Response(_) => Response::error(503, reason),
@@ -250,7 +250,7 @@ fn try_handle_peer(
 ) -> bool {
     match request.path() {
         hash_kv::PATH => hash_kv::handle(env, peers, net, exchange, request, body),
-        crate::peers::repair::key_versions::PATH => {
+        ringd_peers::repair::key_versions::PATH => {
             key_versions::handle(env, reads, peers, net, exchange, request, body)
         }
         _ => {

@@ -1,15 +1,15 @@
 //! Plain HTTP responses, formatted as Go's servers write them.
 
+use ringd_grpc_server::{HttpExchangeId, Net};
 use ringd_rpc::http::date::http_date;
 use ringd_rpc::http::http1::ResponseError;
-use ringd_runtime::net::{HttpExchangeId, Net};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Which HTTP endpoints a listener serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ListenerRole {
+pub enum ListenerRole {
     /// All client endpoints, with CORS headers, as on etcd's client URLs.
     #[default]
     Client,
@@ -21,7 +21,7 @@ pub(crate) enum ListenerRole {
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Response {
+pub struct Response {
     pub status: u16,
     pub fields: Vec<(&'static str, Cow<'static, str>)>,
     pub body: String,
@@ -60,18 +60,13 @@ impl Response {
 }
 
 /// The content type of plain text.
-pub(in crate::api) const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The value of `Access-Control-Allow-Origin`; `None` for a response without CORS headers.
-pub(in crate::api) type AllowedOrigin = Option<Arc<str>>;
+pub(crate) type AllowedOrigin = Option<Arc<str>>;
 
 /// Sends a complete response.
-pub(in crate::api) fn respond(
-    net: &mut Net,
-    exchange: HttpExchangeId,
-    allowed_origin: &AllowedOrigin,
-    response: &Response,
-) {
+pub(crate) fn respond(net: &mut Net, exchange: HttpExchangeId, allowed_origin: &AllowedOrigin, response: &Response) {
     // Sending fails only if the client has disconnected.
     let _ = with_fields(allowed_origin, response, |fields| {
         net.respond(exchange, response.status, fields, response.body.as_bytes())
@@ -79,7 +74,7 @@ pub(in crate::api) fn respond(
 }
 
 /// Starts a response whose body follows in parts.
-pub(in crate::api) fn start(
+pub(crate) fn start(
     net: &mut Net,
     exchange: HttpExchangeId,
     allowed_origin: &AllowedOrigin,
@@ -108,7 +103,7 @@ fn with_fields<R>(allowed_origin: &AllowedOrigin, response: &Response, act: impl
 }
 
 /// Sends a protobuf response to another member.
-pub(in crate::api) fn respond_protobuf(net: &mut Net, exchange: HttpExchangeId, body: &[u8]) {
+pub(crate) fn respond_protobuf(net: &mut Net, exchange: HttpExchangeId, body: &[u8]) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let date = http_date(now);
     let fields = [("Content-Type", "application/protobuf"), ("Date", &date)];

@@ -2,20 +2,20 @@
 //! answers. A batch has one task, and one timer serves all.
 
 use super::{Leases, keep_alive, service};
-use crate::api::core::{CallParts, CoreHandle, query, read_index};
-use crate::api::error;
-use crate::api::leases::leader::{LeaseBatchRequest, Route};
-use crate::api::leases::queue::{Batch, BatchedRequest};
-use crate::api::leases::requests::LeaseRequest;
+use crate::core::{CallParts, CoreHandle, query, read_index};
+use crate::error;
+use crate::leases::leader::{LeaseBatchRequest, Route};
+use crate::leases::queue::{Batch, BatchedRequest};
+use crate::leases::requests::LeaseRequest;
 use crate::limits::leases::{BATCHES_MAX, PIPELINES_MAX};
-use crate::limits::transport::LEADER_POLL_INTERVAL;
-use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::Net;
+use ringd_grpc_server::limits::NET_TICK;
+use ringd_log_core::mailbox::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::limits::transport::LEADER_POLL_INTERVAL;
+use ringd_reactor::accept::spare_descriptors;
+use ringd_reactor::serve::{self, Either};
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::limits::NET_TICK;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::accept::spare_descriptors;
-use ringd_runtime::reactor::serve::{self, Either};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use std::sync::Arc;
 const PIPELINES_DESCRIPTOR_PART: u64 = 32;
 
 /// Starts the batches that are due. Called at the end of each loop iteration.
-pub(in crate::api) fn advance(parts: &mut CallParts<'_>, leases: &mut Leases, net: &mut Net) {
+pub(crate) fn advance(parts: &mut CallParts<'_>, leases: &mut Leases, net: &mut Net) {
     if parts.calls.lease_requests() > 0
         && let Some(core) = parts.env.handle()
     {

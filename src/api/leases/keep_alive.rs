@@ -1,24 +1,24 @@
 //! Keep-alive streams: their requests, their responses and the backpressure between the two.
 
 use super::Leases;
-use crate::api::core::call::table::Calls;
-use crate::api::core::{CallParts, Caller, LocalMetrics, RequestState};
-use crate::api::error;
-use crate::api::leases::queue::BatchedRequest;
-use crate::api::leases::requests::RenewalResult;
-use crate::api::method::Method;
+use crate::core::call::table::Calls;
+use crate::core::{CallParts, Caller, LocalMetrics, RequestState};
+use crate::error;
+use crate::leases::queue::BatchedRequest;
+use crate::leases::requests::RenewalResult;
 use crate::limits::leases::{LIGHT_STREAM_REQUESTS, REQUESTS_MAX, STREAM_REQUESTS_MAX};
+use crate::method::Method;
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::leases::LeaseOperation;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::leases::LeaseOperation;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::state::standby::StandbyError;
 use ringd_state_machine::state_table::Operation;
 
-pub(in crate::api) fn receive(
+pub(crate) fn receive(
     parts: &mut CallParts<'_>,
     leases: &mut Leases,
     net: &mut Net,
@@ -67,7 +67,7 @@ pub(super) fn resume_connections(parts: &mut CallParts<'_>, leases: &mut Leases,
 
 /// Pauses a stream while it has too many pending keep-alives or no send capacity. Responses are queued regardless of
 /// capacity, so this is what bounds them.
-pub(in crate::api) fn apply_backpressure(calls: &mut Calls, net: &mut Net, caller: Caller) {
+pub(crate) fn apply_backpressure(calls: &mut Calls, net: &mut Net, caller: Caller) {
     let has_capacity = caller.has_capacity(net);
     let is_full = calls.lease_requests() >= REQUESTS_MAX;
     let Some(state) = calls.get_mut(caller) else {
@@ -84,7 +84,7 @@ pub(in crate::api) fn apply_backpressure(calls: &mut Calls, net: &mut Net, calle
 }
 
 /// Completes a half-closed stream once all its responses are sent.
-pub(in crate::api) fn half_closed(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller) {
+pub(crate) fn half_closed(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller) {
     let Some(state) = parts.calls.get_mut(caller) else {
         return;
     };

@@ -4,27 +4,27 @@
 //! pipelines etcd's requests instead.
 
 use super::queue::LeaseQueues;
-use crate::api::core::{CoreEnv, CoreHandle, ReadPath, query};
+use crate::core::{CoreEnv, CoreHandle, ReadPath, query};
 use crate::limits::leases::BATCH_LEASES;
-use crate::peers::transport::{PeerRequest, PeerResponse};
 use prost::Message;
-use ringd_base::bounded;
-use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::transport::{PeerRequest, PeerResponse};
 use ringd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
 use ringd_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::state::lease::TimeToLive;
+use ringd_wire_format::bounded;
 
-pub(in crate::api) const BATCH_PATH: &str = "/ringd/leases";
+pub(crate) const BATCH_PATH: &str = "/ringd/leases";
 /// The query of a single renewal, before the auth revision that authorized it. etcd ignores it.
-pub(in crate::api) const AUTH_REVISION_PARAMETER: &str = "auth-revision=";
+pub(crate) const AUTH_REVISION_PARAMETER: &str = "auth-revision=";
 /// etcd's text for an unknown lease.
-pub(in crate::api) const NOT_FOUND: &str = "lease not found";
+pub(crate) const NOT_FOUND: &str = "lease not found";
 
 /// How a batch reaches the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) enum Route {
+pub(crate) enum Route {
     Local,
     Batched,
     Pipelined,
@@ -72,7 +72,7 @@ struct EncodedAnswer {
 }
 
 /// The body of the response to a batch.
-pub(in crate::api) fn encode_answers(answers: Vec<LeaseAnswer>) -> Vec<u8> {
+pub(crate) fn encode_answers(answers: Vec<LeaseAnswer>) -> Vec<u8> {
     let plain = |exists, ttl_s| EncodedAnswer {
         exists,
         ttl_s,
@@ -94,7 +94,7 @@ pub(in crate::api) fn encode_answers(answers: Vec<LeaseAnswer>) -> Vec<u8> {
 }
 
 /// One operation for a batch of leases.
-pub(in crate::api) struct LeaseBatchRequest {
+pub(crate) struct LeaseBatchRequest {
     pub operation: LeaseOperation,
     pub ids: Vec<i64>,
     /// The auth revision at which a ringd member has authorized renewals.
@@ -103,7 +103,7 @@ pub(in crate::api) struct LeaseBatchRequest {
 
 impl LeaseBatchRequest {
     /// Decodes the body of a request for [`BATCH_PATH`].
-    pub(in crate::api) fn decode(body: &[u8]) -> Option<LeaseBatchRequest> {
+    pub(crate) fn decode(body: &[u8]) -> Option<LeaseBatchRequest> {
         let request = bounded::decode::<BatchRequest>(body).ok()?;
         Some(LeaseBatchRequest {
             operation: *LeaseOperation::ALL.get(request.operation as usize)?,

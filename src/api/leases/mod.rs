@@ -37,8 +37,8 @@ pub(super) mod service;
 
 use queue::LeaseQueues;
 use renewers::LeaseRenewers;
-use ringd_base::memory::{Account, Class, Pool};
-use ringd_runtime::net::ConnectionKey;
+use ringd_grpc_server::ConnectionKey;
+use ringd_memory::pool::{Account, Class, Pool};
 
 /// One serve core's state for keep-alives and TTL queries. The requests themselves stay with their calls.
 pub(super) struct Leases {

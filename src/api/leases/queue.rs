@@ -3,13 +3,13 @@
 //! The requests stay with their calls, which take turns. A batch is one attempt: whatever it leaves unanswered returns
 //! to its call, so a request that must wait holds up no other call.
 
-use crate::api::core::Caller;
-use crate::api::core::call::table::Calls;
+use crate::core::Caller;
+use crate::core::call::table::Calls;
 use crate::limits::leases::{BATCH_LEASES, BATCH_LEASES_WITH_KEYS, BATCHES_MAX, PIPELINE_LEASES, STREAM_PIPELINES};
-use crate::limits::transport::{LEADER_POLL_INTERVAL, LEADER_RETRY_DELAY};
-use ringd_engine::log_core::mailbox::leases::LeaseOperation;
-use ringd_runtime::net::ConnectionKey;
-use ringd_runtime::reactor::serve::Notify;
+use ringd_grpc_server::ConnectionKey;
+use ringd_log_core::mailbox::leases::LeaseOperation;
+use ringd_peers::limits::transport::{LEADER_POLL_INTERVAL, LEADER_RETRY_DELAY};
+use ringd_reactor::serve::Notify;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ const BATCH_SPACING: Duration = Duration::from_micros(500);
 
 /// A serve core's lease requests on their way to the leader.
 #[derive(Default)]
-pub(in crate::api) struct LeaseQueues {
+pub(crate) struct LeaseQueues {
     /// A queue for each operation, so that queries cannot delay renewals.
     queues: [LeaseQueue; LeaseOperation::ALL.len()],
     /// The last known leader.
@@ -58,14 +58,14 @@ impl LeaseQueues {
 
 /// A request in a batch.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct BatchedRequest {
+pub(crate) struct BatchedRequest {
     pub caller: Caller,
     /// Its sequence number within the call.
     pub number: usize,
     pub id: i64,
 }
 
-pub(in crate::api) struct Batch {
+pub(crate) struct Batch {
     pub operation: LeaseOperation,
     pub requests: Vec<BatchedRequest>,
     pub abandoned: Rc<Notify>,
@@ -73,7 +73,7 @@ pub(in crate::api) struct Batch {
 
 /// The calls that have unsent requests of one operation. Its lists may name calls that have ended.
 #[derive(Default)]
-pub(in crate::api) struct LeaseQueue {
+pub(crate) struct LeaseQueue {
     ready: VecDeque<Caller>,
     /// The calls that become ready again at `retry_at`.
     deferred: Vec<Caller>,

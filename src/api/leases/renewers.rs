@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Handles for renewing leases locally, by lease id. The log core supplies a missing one with the next renewal.
 #[derive(Default)]
-pub(in crate::api) struct LeaseRenewers(HashMap<i64, DelegatedRenewer>);
+pub(crate) struct LeaseRenewers(HashMap<i64, DelegatedRenewer>);
 
 impl LeaseRenewers {
     /// Renews a lease and returns its TTL; `None` if the log core has to renew it. `now` is on that thread's clock.

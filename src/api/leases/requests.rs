@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A keep-alive's TTL in seconds, which is 0 if the lease does not exist.
-pub(in crate::api) type RenewalResult = Result<i64, AuthError>;
+pub(crate) type RenewalResult = Result<i64, AuthError>;
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
@@ -19,7 +19,7 @@ enum Stage {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::api) struct LeaseRequest {
+pub(crate) struct LeaseRequest {
     pub id: i64,
     /// The revision at its arrival. As in etcd, no renewal is reported at a revision after the lease's revocation.
     pub revision: i64,
@@ -28,7 +28,7 @@ pub(in crate::api) struct LeaseRequest {
 
 /// The requests of a call that have no response yet.
 #[derive(Debug, Default)]
-pub(in crate::api) struct LeaseRequests {
+pub(crate) struct LeaseRequests {
     /// The number of responses sent, which is also the sequence number of the first pending request.
     responded: usize,
     pending: VecDeque<LeaseRequest>,

@@ -1,16 +1,17 @@
 //! The Lease service, apart from keep-alives.
 
 use super::Leases;
-use crate::api::core::{CallParts, Caller, Context, TaskExit, TaskPriority};
-use crate::api::encode::encode;
-use crate::api::error;
-use crate::api::method::Method;
-use crate::api::read::output::ResponsePartWriter;
+use crate::core::{CallParts, Caller, Context, TaskExit, TaskPriority};
+use crate::encode::encode;
+use crate::error;
 use crate::limits::API_SLICE_ROWS;
+use crate::method::Method;
+use crate::read::output::ResponsePartWriter;
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::leases::{LeaseCheck, LeaseOperation};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::leases::{LeaseCheck, LeaseOperation};
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -18,12 +19,11 @@ use ringd_proto::etcdserverpb::{
     ResponseHeader,
 };
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::state::lease::TimeToLive;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::quota;
 
-pub(in crate::api) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+pub(crate) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // Like etcd, picks a random positive id. A collision is rejected by apply, and is as unlikely as in etcd.
     while request.id == 0 {
         request.id = (rand::random::<u64>() >> 1) as i64;
@@ -43,7 +43,7 @@ pub(in crate::api) async fn grant(cx: &Context, mut request: LeaseGrantRequest) 
     }
 }
 
-pub(in crate::api) async fn revoke(cx: &Context, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
+pub(crate) async fn revoke(cx: &Context, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
     let request = InternalRaftRequest {
         lease_revoke: Some(request),
         ..Default::default()
@@ -53,7 +53,7 @@ pub(in crate::api) async fn revoke(cx: &Context, request: LeaseRevokeRequest) ->
     Ok(LeaseRevokeResponse { header })
 }
 
-pub(in crate::api) fn time_to_live(
+pub(crate) fn time_to_live(
     parts: &mut CallParts<'_>,
     leases: &mut Leases,
     net: &mut Net,
@@ -130,12 +130,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
 
 /// Handles `LeaseLeases`. Callers share the list of lease ids. A long list is encoded only once its stream has send
 /// capacity.
-pub(in crate::api) fn leases(
-    parts: &mut CallParts<'_>,
-    _: &mut Net,
-    caller: Caller,
-    message: Bytes,
-) -> Result<(), Status> {
+pub(crate) fn leases(parts: &mut CallParts<'_>, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     parts.auth(caller).check_current(parts.reads.index.pin().view())?;
     parts.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {

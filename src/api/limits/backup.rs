@@ -1,6 +1,6 @@
 //! Limits for backups, other scans of the whole store, and defragmentation.
 
-use ringd_base::limits::PREFIX_BYTES_MAX;
+use ringd_keys::PREFIX_BYTES_MAX;
 use ringd_state_machine::limits::USAGE_PREFIXES_MAX;
 
 /// Maximum database bytes in one `Snapshot` response over JSON. The gateway sends messages of up to `API_PART_BYTES`

@@ -1,7 +1,5 @@
 //! Limits for usage scans, load accounting, the log and the audit log.
 
-use std::time::Duration;
-
 /// Key prefixes or clients that a load measurement tracks at once, per serve core and in its response.
 pub const LOAD_ROWS_MAX: usize = 512;
 /// Maximum lagging watches that a load measurement reports.
@@ -17,13 +15,11 @@ pub(crate) const RESTART_CHECKS_MAX: usize = 4;
 pub(crate) const SCRAPES_MAX: usize = 128;
 
 /// Audit records per serve core that may wait to be written.
-pub(crate) const AUDIT_MAILBOX: usize = 1 << 16;
+pub const AUDIT_MAILBOX: usize = 1 << 16;
 /// The total size of the audit records that may wait to be written, over all serve cores.
 pub(crate) const AUDIT_QUEUE_BYTES: usize = 16 << 20;
 /// The total size of the waiting audit records at which the writer thread is woken before its next poll.
 pub(crate) const AUDIT_WAKE_BYTES: usize = AUDIT_QUEUE_BYTES / 16;
-/// The size at which the audit log's writer thread writes a batch of lines.
-pub(crate) const AUDIT_BATCH_BYTES: usize = 64 << 10;
 /// The length to which a key or name in an audit line is truncated.
 pub(crate) const AUDIT_TEXT_BYTES_MAX: usize = 1024;
 /// The most operations that a transaction's audit line lists.
@@ -42,11 +38,7 @@ pub(crate) const AUDIT_FIELD_BYTES_MAX: usize = 48;
 const _: () = assert!(AUDIT_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_LINE_BYTES_MAX / 2);
 const _: () = assert!(AUDIT_REFUSAL_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_REFUSAL_BYTES_MAX / 2);
 
-/// The log lines that may wait for one output. Further ones are dropped.
-pub(crate) const LOG_QUEUE_LINES: usize = 4096;
-/// The total size of the log lines that may wait for one output.
-pub(crate) const LOG_QUEUE_BYTES: usize = 2 << 20;
-/// The part of that size which only errors may use, so that the cause of an exit still finds room.
-pub(crate) const LOG_QUEUE_ERROR_BYTES: usize = LOG_QUEUE_BYTES / 16;
-/// How long an exit waits for the outputs to take the last log lines.
-pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Distinct client API versions that each serve core counts.
+pub(crate) const METRICS_CLIENT_VERSIONS: usize = 16;
+/// The most distinct values of the `prefix` label of metrics.
+pub const METRICS_PREFIXES_MAX: usize = 256;

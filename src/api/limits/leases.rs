@@ -24,4 +24,4 @@ pub(crate) const PIPELINE_LEASES: usize = 32;
 /// The connections over which one stream's burst is spread, unless they are full. Each may cost a TLS handshake.
 pub(crate) const STREAM_PIPELINES: usize = 16;
 
-const _: () = assert!(2 * size_of::<i64>() * BATCH_LEASES <= super::transport::LEASE_REQUEST_BYTES_MAX);
+const _: () = assert!(2 * size_of::<i64>() * BATCH_LEASES <= ringd_peers::limits::transport::LEASE_REQUEST_BYTES_MAX);

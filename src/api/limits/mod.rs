@@ -1,23 +1,17 @@
-//! The bounds of request handling, the peer transport, startup and shutdown.
+//! The bounds of request handling.
 
-pub(crate) mod assembly;
-pub(crate) mod auth;
-pub(crate) mod backup;
-pub(crate) mod client;
+pub mod assembly;
+pub mod auth;
+pub mod backup;
 pub mod diagnostics;
 pub mod flow;
 pub mod leases;
 pub mod repair;
-pub(crate) mod services;
-pub mod snapshots;
-pub(crate) mod spans;
-pub(crate) mod tcp_gateway;
-pub mod transport;
+pub mod services;
+pub mod spans;
 
-use ringd_engine::limits::snapshots::{SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
-use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_rpc::limits::HTTP_DIRECT_FRAMES_BYTES;
-use ringd_storage::limits::pages::{KEY_MAX_BYTES, PAGE_BYTES};
+use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::time::Duration;
 
 /// The part (1/N) of the memory for reads that buffered JSON messages may keep while their clients are stalled. A
@@ -27,32 +21,16 @@ pub(crate) const JSON_STALLED_BUFFERS_PART: usize = 2;
 /// How often the leader fetches all members' versions. Same as etcd.
 pub const VERSION_MONITOR_INTERVAL: Duration = Duration::from_secs(4);
 /// How often a member that holds the cluster version checks whether that version has risen.
-pub(crate) const VERSION_MONITOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const VERSION_MONITOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Concurrent hash computations for peers, per serve core.
 pub(crate) const PEER_HASHES_MAX: usize = 4;
-
-/// Interval of the server's progress messages during an import.
-pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most prefixes in a `QuotaList` response, apart from the fullest of each quota.
 pub(crate) const QUOTA_LIST_PREFIXES_MAX: usize = 2048;
 
-const _: () = assert!(SNAPSHOT_WRITE_BYTES.is_multiple_of(PAGE_BYTES));
-
 /// The bytes of a log entry that are reserved for the fields around the changes of a replicator's batch, including the
 /// user's name.
 pub(crate) const STANDBY_BATCH_OVERHEAD_BYTES: usize = 128 + KEY_MAX_BYTES;
-
-// Limits of the log core, the thread that runs raft, applies entries and writes checkpoints.
-
-/// Maximum record decoder threads at startup. The single index writer cannot keep up with more.
-pub(crate) const BOOT_DECODERS_MAX: usize = 4;
-/// The longest pause of the checkpoint thread while it spreads a checkpoint.
-pub(crate) const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_millis(5);
-/// The checkpoint thread yields for at most this long per job, which bounds the delay on a busy host.
-pub(crate) const CHECKPOINT_YIELD_TIME_MAX: Duration = Duration::from_millis(250);
-
-// Limits of client request handling (`api`).
 
 /// The index of the queue for client requests in a mailbox from a serve core to the log core.
 pub(crate) const API_MAILBOX_LANE: usize = 0;
@@ -122,50 +100,13 @@ pub(crate) const API_DIRECT_BYTES: usize = 4 << 10;
 pub(crate) const API_PART_BYTES: usize = 64 << 10;
 /// Minimum key-values in every chunk of a RangeStream but the last.
 pub(crate) const API_STREAM_ROWS_MIN: usize = 10;
-
-// Limits of the server's mailboxes, snapshots, memory budget and shutdown.
-
-/// Capacity of the request queue from each serve core to the log core. Must be a power of two.
-pub(crate) const REQUEST_MAILBOX: usize = 8192;
-/// Capacity of the reply queue from the log core to each serve core. Must be a power of two.
-pub(crate) const REPLY_MAILBOX: usize = 32_768;
-/// Capacity of the queue that notifies a serve core of newly applied changes. One unread notification is enough.
-pub(crate) const PUBLISHED_MAILBOX: usize = 2;
-/// Capacity of the queue of progress hints to a serve core; more are dropped.
-pub(crate) const PROGRESS_HINT_MAILBOX: usize = 256;
-/// Capacity of the message queues between raft and the peer transport.
-pub(crate) const PEER_MAILBOX: usize = 4096;
-/// The index of the only queue in the mailboxes between raft and the peer transport.
-pub(crate) const PEER_LANE: usize = 0;
-/// Pages of the page file that are read ahead while a snapshot is sent to a follower.
-pub(crate) const SNAPSHOT_READS_AHEAD: usize = 16;
-/// Page cache misses within one step of sending a snapshot after which it stops reading ahead.
-pub(crate) const SNAPSHOT_READ_AHEAD_MISSES_MAX: usize = 2 * SNAPSHOT_STEP_RECORDS / SNAPSHOT_READS_AHEAD;
 /// Timeout for requests that determine which members are reachable.
 pub(crate) const MEMBER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for fetching the member list from a peer at startup.
-pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of a peer's member list response, in bytes.
-pub(crate) const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
-/// Requests that the log core dequeues from one sender per loop iteration.
-pub(crate) const LOG_REQUESTS_PER_ITERATION: usize = 4096;
-/// Maximum connections per serve core.
-pub const CONNECTIONS_PER_CORE: usize = 50_000;
-/// Time allowed at shutdown for connections to close gracefully.
-pub(crate) const SHUTDOWN_CONNECTIONS: Duration = Duration::from_secs(5);
-/// How often shutdown checks whether the leadership transfer has finished, and whether the connections have closed.
-pub(crate) const SHUTDOWN_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-const _: () = assert!(REPLY_MAILBOX >= PROPOSALS_PENDING_MAX);
 /// How long reads may continue in a store that a received snapshot has replaced. Both stores are in memory until then.
 pub(crate) const REPLACED_STORE_GRACE: Duration = Duration::from_secs(60);
 
-// Limits of the scrubber.
-
 /// A shorter read counts as this many bytes, which bounds the reads of a fragmented file to 512 a second.
 pub(crate) const SCRUB_READ_COST_MIN: u64 = 64 << 10;
-
-// Limits of watches and progress hints on a serve core.
 
 /// A watch response up to this size is copied into the connection's output. A longer one is queued by reference.
 pub(crate) const WATCH_COPIED_BYTES_MAX: usize = HTTP_DIRECT_FRAMES_BYTES - 64;

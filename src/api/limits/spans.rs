@@ -1,12 +1,12 @@
 //! Limits for exporting distributed tracing spans.
 
 /// Tracing spans per serve core that may wait to be exported.
-pub(crate) const SPANS_MAILBOX: usize = 2048;
+pub const SPANS_MAILBOX: usize = 2048;
 /// A serve core wakes the exporter before its next poll whenever it has queued this many spans.
-pub(crate) const SPANS_PER_WAKEUP: usize = SPANS_MAILBOX / 8;
+pub const SPANS_PER_WAKEUP: usize = SPANS_MAILBOX / 8;
 /// The size at which an export request is full. A collector with a low message size limit would refuse larger ones.
-pub(crate) const SPANS_REQUEST_BYTES: usize = 48 << 10;
+pub const SPANS_REQUEST_BYTES: usize = 48 << 10;
 /// The maximum length of a span's trace state.
-pub(crate) const SPAN_STATE_BYTES_MAX: usize = 512;
+pub const SPAN_STATE_BYTES_MAX: usize = 512;
 /// The maximum length of a span's error message.
-pub(crate) const SPAN_MESSAGE_BYTES_MAX: usize = 1024;
+pub const SPAN_MESSAGE_BYTES_MAX: usize = 1024;

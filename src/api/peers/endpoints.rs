@@ -1,12 +1,12 @@
 //! The peer endpoints `/members` and `/downgrade/enabled`, in etcd's formats.
 
-use crate::api::http::response::Response;
-use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
+use crate::http::response::Response;
+use ringd_log_core::mailbox::messages::Status as MemberStatus;
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::state::members::Member;
 
 /// The response of `/members`: the member list as JSON, with the cluster id in a header.
-pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
+pub(crate) fn members(cluster_id: u64, members: &[Member]) -> Response {
     // A member that joins, or has started without its page file, has no list. A joining etcd would accept an empty
     // list.
     if members.is_empty() {
@@ -23,7 +23,7 @@ pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
 }
 
 /// The response of `/downgrade/enabled`: whether a downgrade is in progress, or why the linearizable read failed.
-pub(in crate::api) fn downgrade(cluster_id: u64, status: Result<&MemberStatus, &Status>) -> Response {
+pub(crate) fn downgrade(cluster_id: u64, status: Result<&MemberStatus, &Status>) -> Response {
     let response = match status {
         Ok(status) => {
             let is_enabled = status.downgrade.as_ref().is_some_and(|downgrade| downgrade.enabled);

@@ -1,14 +1,14 @@
 //! Forwards the promotion of a learner to the leader's peer URLs, as etcd does, retrying until the request timeout.
 
-use crate::api::core::{CoreHandle, PeerLink, query};
-use crate::api::error;
-use crate::api::http::response::Response;
-use crate::limits::transport::LEADER_RETRY_DELAY;
-use crate::peers::transport::{PeerRequest, PeerResponse};
-use ringd_engine::log_core::mailbox::messages::{LeaderAddress, MemberChangeError, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc;
+use crate::core::{CoreHandle, PeerLink, query};
+use crate::error;
+use crate::http::response::Response;
+use ringd_log_core::mailbox::messages::{LeaderAddress, MemberChangeError, RequestDropReason};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::limits::transport::LEADER_RETRY_DELAY;
+use ringd_peers::transport::{PeerRequest, PeerResponse};
+use ringd_reactor::serve::{self, Either};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve::{self, Either};
 use ringd_state_machine::state::members::Member;
 use std::time::Instant;
 
@@ -24,7 +24,7 @@ type PromotionResult = Result<Vec<Member>, MemberChangeError>;
 
 /// Forwards the promotion of learner `id`, or proposes `change` if this member has become the leader. The leader checks
 /// the client's token itself.
-pub(in crate::api) async fn forward_promotion(
+pub(crate) async fn forward_promotion(
     core: &CoreHandle,
     change: &rpc::ChangeMembers,
     id: u64,

@@ -1,18 +1,18 @@
 //! The peer endpoint of `--initial-cluster-state=auto`: this member's presence, and requests to join.
 
-use crate::api::assembly::{AssemblyStatus, JoinRequest, NEEDS_PASSWORD, PATH};
-use crate::api::auth::join_proof::RootHash;
-use crate::api::core::{CoreEnv, CoreHandle, query, read_index, run_password_job};
-use crate::api::http::response::{Response, respond};
+use crate::assembly::{AssemblyStatus, JoinRequest, NEEDS_PASSWORD, PATH};
+use crate::auth::join_proof::RootHash;
+use crate::core::{CoreEnv, CoreHandle, query, read_index, run_password_job};
+use crate::http::response::{Response, respond};
 use crate::limits::assembly::JOIN_REQUEST_BYTES_MAX;
-use crate::limits::transport::URLS_MAX;
 use ringd_config::urls::strict_url;
-use ringd_engine::assembly::presence::{Applicant, Presence};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::assembly::presence::{Applicant, Presence};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::limits::transport::URLS_MAX;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state_table::Operation;
 
@@ -22,7 +22,7 @@ const NO_PASSWORD: &str = "authentication is enabled, so a join needs a peer cer
     root's current password in --initial-root-password-file";
 
 /// Handles the request if it is for this endpoint, and this member has it. Returns whether it did.
-pub(in crate::api) fn try_handle(
+pub(crate) fn try_handle(
     env: &CoreEnv,
     net: &mut Net,
     exchange: HttpExchangeId,

@@ -1,26 +1,26 @@
 //! Peer endpoints for requests that followers forward to the leader: leases and learner promotion (etcd's
 //! `lease/leasehttp` and `etcdhttp/peer.go`).
 
-use crate::api::core::{CoreEnv, CoreHandle, query, read_index};
-use crate::api::http::response::{Response, respond, respond_protobuf};
-use crate::api::leases::leader::{AUTH_REVISION_PARAMETER, BATCH_PATH, LeaseBatchRequest, NOT_FOUND, encode_answers};
-use crate::api::peers::endpoints;
-use crate::api::peers::forward::{self, forward_promotion};
-use crate::api::peers::profiles;
-use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
+use crate::core::{CoreEnv, CoreHandle, query, read_index};
+use crate::http::response::{Response, respond, respond_protobuf};
+use crate::leases::leader::{AUTH_REVISION_PARAMETER, BATCH_PATH, LeaseBatchRequest, NOT_FOUND, encode_answers};
+use crate::peers::endpoints;
+use crate::peers::forward::{self, forward_promotion};
+use crate::peers::profiles;
 use prost::Message;
-use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
-use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use ringd_log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::limits::transport::LEASE_REQUEST_BYTES_MAX;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use ringd_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::lease::TimeToLive;
 use ringd_state_machine::state::members::Member;
 
@@ -96,7 +96,7 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
 }
 
 /// Handles the request if it is for a lease or promotion endpoint. Returns whether it was.
-pub(in crate::api) fn try_handle(
+pub(crate) fn try_handle(
     env: &CoreEnv,
     net: &mut Net,
     exchange: HttpExchangeId,

@@ -12,16 +12,16 @@
 //! promotion first requests the learner's profile, so that it is refused even for a new replica, or for a learner that
 //! has just run out of space.
 
-use crate::api::core::CoreHandle;
-use crate::api::free_space::FreeSpaceMeter;
-use crate::api::http::response::Response;
-use crate::api::peers::task_context::{PROFILE_HEADER, PeerTaskContext};
+use crate::core::CoreHandle;
+use crate::free_space::FreeSpaceMeter;
+use crate::http::response::Response;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
-use ringd_engine::limits::LARGE_WRITE_BYTES;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::log_core::mailbox::profile::Profile;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_runtime::reactor::serve;
+use crate::peers::task_context::{PROFILE_HEADER, PeerTaskContext};
+use ringd_log_core::limits::LARGE_WRITE_BYTES;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::profile::Profile;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_reactor::serve;
 use ringd_state_machine::state::members::Member;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ const PROFILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The variants of a peer's request for `/version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum VersionQuery {
+pub(crate) enum VersionQuery {
     /// etcd's plain `/version` request. The response has the member's profile only if it sets a membership flag.
     Plain,
     /// A request for the member's profile, which the response always includes.
@@ -67,7 +67,7 @@ impl VersionQuery {
 }
 
 /// Polls the peers' profiles whenever a poll is requested, until shutdown.
-pub(crate) async fn monitor(core: CoreHandle) {
+pub async fn monitor(core: CoreHandle) {
     let cx = PeerTaskContext::with_timeout(&core, MEMBER_PROBE_TIMEOUT);
     let raft_status = core.settings(|settings| settings.member.raft_status.clone());
     // Each member is polled by a task of its own, so that an unresponsive one does not delay the others.
@@ -107,7 +107,7 @@ pub(crate) async fn monitor(core: CoreHandle) {
 }
 
 /// Fetches a learner's profile before a manual promotion, which depends on its current role and space.
-pub(in crate::api) async fn refresh_learner(core: &CoreHandle, id: u64) {
+pub(crate) async fn refresh_learner(core: &CoreHandle, id: u64) {
     let cx = PeerTaskContext::with_timeout(core, MEMBER_PROBE_TIMEOUT);
     let Some(status) = cx.status().await else { return };
     let learner = status

@@ -1,11 +1,11 @@
 //! The context of tasks that query other members, such as the version monitor and the corruption checks.
 
-use crate::api::core::{CoreHandle, query, read_index};
-use crate::peers::transport::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
-use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
-use ringd_engine::log_core::mailbox::profile::Profile;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::core::{CoreHandle, query, read_index};
+use ringd_log_core::mailbox::messages::{Request, Status as MemberStatus};
+use ringd_log_core::mailbox::profile::Profile;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::transport::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
 use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::version::MinorVersion;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(super) const PROFILE_HEADER: &str = "x-ringd-profile";
 
 /// A peer's `/version` response, reduced to the fields that are used.
 #[derive(serde::Deserialize)]
-pub(in crate::api) struct VersionResponse {
+pub(crate) struct VersionResponse {
     pub etcdserver: String,
     /// The member's real version, if its data was imported from an older etcd and it reports that etcd's version in
     /// `etcdserver` (see `version_hold`).
@@ -44,7 +44,7 @@ impl VersionResponse {
 
 /// A background task's access to the log core and to other members.
 #[derive(Clone)]
-pub(in crate::api) struct PeerTaskContext {
+pub(crate) struct PeerTaskContext {
     pub core: CoreHandle,
     /// This member's id.
     pub member_id: u64,

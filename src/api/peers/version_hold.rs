@@ -7,10 +7,10 @@
 //! data directory. The member that handles the call proposes the new cluster version itself. That entry is the only
 //! record of the decision: each held member drops its hold when it sees a higher cluster version, however late.
 
-use crate::api::core::CoreHandle;
-use crate::api::peers::task_context::PeerTaskContext;
+use crate::core::CoreHandle;
 use crate::limits::VERSION_MONITOR_POLL_INTERVAL;
-use ringd_runtime::reactor::serve;
+use crate::peers::task_context::PeerTaskContext;
+use ringd_reactor::serve;
 use ringd_state_machine::state::version::ClusterVersionCap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::{fs, io};
 
 /// Logs that the cluster version is held at the imported etcd's, waits until that hold ends, and then removes `marker`,
 /// the file that records the import.
-pub(crate) async fn run(core: CoreHandle, hold: Arc<ClusterVersionCap>, marker: PathBuf) {
+pub async fn run(core: CoreHandle, hold: Arc<ClusterVersionCap>, marker: PathBuf) {
     let cx = PeerTaskContext::new(&core);
     let (version, mut is_logged) = (hold.version.short(), false);
     loop {

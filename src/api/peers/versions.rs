@@ -1,12 +1,12 @@
 //! The cluster version monitor. Every few seconds the leader requests each member's version from its peer URLs, and
 //! proposes the lowest as the cluster version.
 
-use crate::api::core::CoreHandle;
-use crate::api::peers::task_context::{PeerTaskContext, VersionResponse};
+use crate::core::CoreHandle;
 use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL};
+use crate::peers::task_context::{PeerTaskContext, VersionResponse};
 use ringd_config::ETCD_VERSION;
-use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
-use ringd_runtime::reactor::serve;
+use ringd_log_core::mailbox::messages::{Request, Status as MemberStatus};
+use ringd_reactor::serve;
 use ringd_state_machine::state::members::{Member, parse_version};
 use ringd_state_machine::state::version::{self, MinorVersion};
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const VERSION_MONITOR_LEADER_POLL: Duration = Duration::from_millis(2);
 
 /// Runs the cluster version monitor until shutdown. A new leader checks as soon as it is established.
-pub(crate) async fn monitor(core: CoreHandle, leader_changed: Rc<serve::Notify>) {
+pub async fn monitor(core: CoreHandle, leader_changed: Rc<serve::Notify>) {
     let cx = PeerTaskContext::new(&core);
     let mut is_due = true;
     let mut problem = None;
@@ -64,7 +64,7 @@ pub(crate) async fn monitor(core: CoreHandle, leader_changed: Rc<serve::Notify>)
 }
 
 /// The version of a member that skips permission checks which the others make, if there is one.
-pub(in crate::api) async fn find_lax_version(core: &CoreHandle) -> Option<String> {
+pub(crate) async fn find_lax_version(core: &CoreHandle) -> Option<String> {
     let cx = PeerTaskContext::with_timeout(core, MEMBER_PROBE_TIMEOUT);
     let status = cx.status().await?;
     lax_version(&fetch_all(&cx, &status).await).map(str::to_string)
@@ -72,7 +72,7 @@ pub(in crate::api) async fn find_lax_version(core: &CoreHandle) -> Option<String
 
 /// The member that keeps the cluster version from rising.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::api) enum VersionObstacle {
+pub(crate) enum VersionObstacle {
     #[error("member {member:x} runs etcd {version}; replace it first")]
     OlderEtcd { member: u64, version: String },
     #[error("member {member:x} does not respond; start or remove it")]
@@ -81,7 +81,7 @@ pub(in crate::api) enum VersionObstacle {
 
 /// The cluster version to propose when members with imported etcd data keep the cluster at that etcd's version; `None`
 /// if no member that responds does so. Fails with the reason if the version cannot rise.
-pub(in crate::api) async fn version_after_hold(
+pub(crate) async fn version_after_hold(
     core: &CoreHandle,
     status: &MemberStatus,
 ) -> Result<Option<MinorVersion>, VersionObstacle> {
@@ -129,7 +129,7 @@ fn is_lax(version: &str) -> bool {
 }
 
 /// Explains why a member with a lax `version` does not fit a `user` without the role `root`.
-pub(in crate::api) fn divergence_risk(version: &str, user: &str) -> String {
+pub(crate) fn divergence_risk(version: &str, user: &str) -> String {
     format!(
         "a member runs etcd {version}, whose data would diverge from the others' with authentication enabled, because \
          the user {user:?} lacks the role root; upgrade it to 3.5.30, 3.6.11 or later"

@@ -3,23 +3,23 @@
 //! They are encoded whole, in the same loop iteration or after a few pages have been loaded. A response that is larger,
 //! or has no memory to be buffered in, is `streamed` by a long task.
 
-use crate::api::core::{
+use crate::core::{
     CallParts, Caller, KeyReadingRequest, RaftWaitProgress, ReadPath, TaskExit, TaskPriority, WriteRequest,
 };
-use crate::api::encode::{self, TxnRangeResolver, encode};
-use crate::api::error;
-use crate::api::read::long_txn;
-use crate::api::read::memory::ReadMemoryReservation;
-use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
-use crate::api::read::short_range::{finish_cached, is_small_page};
-use crate::api::read::sorted::SortMemory;
-use crate::api::read::streamed::{StreamedResponse, failure_after_apply};
+use crate::encode::{self, TxnRangeResolver, encode};
+use crate::error;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS, TXN_INLINE_SCANS};
+use crate::read::long_txn;
+use crate::read::memory::ReadMemoryReservation;
+use crate::read::records::{PageCacheLookupResult, PageReader, Records};
+use crate::read::short_range::{finish_cached, is_small_page};
+use crate::read::sorted::SortMemory;
+use crate::read::streamed::{StreamedResponse, failure_after_apply};
 use bytes::Bytes;
+use ringd_grpc_server::Net;
 use ringd_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use ringd_proto::interval::RangeEnd;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::mvcc::index::{KeyIndexReader, PinnedIndex};
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -31,14 +31,14 @@ use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, Readab
 use ringd_storage::pages::{PageAddress, RecordId};
 
 /// Why the response to a write cannot be encoded right away.
-pub(in crate::api) enum EncodeFailure {
+pub(crate) enum EncodeFailure {
     /// The response needs these records, which are not in memory.
     MissingRecords(Vec<Revision>),
     /// The response is too large to be buffered.
     TooLarge,
 }
 
-pub(in crate::api) fn read_txn(
+pub(crate) fn read_txn(
     parts: &mut CallParts<'_>,
     net: &mut Net,
     caller: Caller,
@@ -130,14 +130,14 @@ fn after_load(
 }
 
 /// An applied write whose response may contain records.
-pub(in crate::api) struct AppliedWrite {
+pub(crate) struct AppliedWrite {
     pub payload: WriteRequest,
     pub answer: ApplyResponse,
     pub memory: Option<Box<ReadMemoryReservation>>,
 }
 
 /// Responds to a write: immediately if the response is small and its records are in memory, otherwise from a task.
-pub(in crate::api) fn respond_to_write(
+pub(crate) fn respond_to_write(
     parts: &mut CallParts<'_>,
     net: &mut Net,
     caller: Caller,

@@ -3,24 +3,24 @@
 //! A gRPC message starts with its length, so the range is walked twice: once to measure it and once to encode it. In
 //! key order, each walk reads key-values from the index in batches and keeps none. For other orders, see `sorted`.
 
-use crate::api::core::keyed::KeyedRequest;
-use crate::api::core::{CallParts, Caller, Context, KeyReadingRequest, PendingRead, TaskExit, TaskPriority};
-use crate::api::encode;
-use crate::api::error;
-use crate::api::method::Method;
-use crate::api::read::output::ResponsePartWriter;
-use crate::api::read::sorted::{SortMemory, SortedRange};
-use crate::api::read::streamed::StreamedResponse;
-use crate::api::read::walk::{EncodedRangeSize, measure};
+use crate::core::keyed::KeyedRequest;
+use crate::core::{CallParts, Caller, Context, KeyReadingRequest, PendingRead, TaskExit, TaskPriority};
+use crate::encode;
+use crate::error;
+use crate::method::Method;
+use crate::read::output::ResponsePartWriter;
+use crate::read::sorted::{SortMemory, SortedRange};
+use crate::read::streamed::StreamedResponse;
+use crate::read::walk::{EncodedRangeSize, measure};
 use bytes::Bytes;
-use ringd_base::varint::{put_varint, varint_length};
+use ringd_grpc_server::Net;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::state::range::RangeEvaluator;
 use ringd_state_machine::state::validate;
+use ringd_wire_format::varint::{put_varint, varint_length};
 
 /// Sends a range from a long task, because it is long or needs the disk.
 pub(super) async fn send_range(cx: Context, header: ResponseHeader, mut run: RangeEvaluator) -> Result<(), TaskExit> {
@@ -30,7 +30,7 @@ pub(super) async fn send_range(cx: Context, header: ResponseHeader, mut run: Ran
     response.send(&cx, SortMemory::new(&cx)).await
 }
 
-pub(in crate::api) fn range_stream(
+pub(crate) fn range_stream(
     parts: &mut CallParts<'_>,
     net: &mut Net,
     caller: Caller,
@@ -47,7 +47,7 @@ pub(in crate::api) fn range_stream(
 }
 
 /// Serves a `RangeStream` from the published view.
-pub(in crate::api) fn range_stream_now(
+pub(crate) fn range_stream_now(
     parts: &mut CallParts<'_>,
     caller: Caller,
     request: &RangeRequest,

@@ -1,14 +1,14 @@
 //! Read-only transactions of any size: compares read one value at a time, and the response is streamed.
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::error;
-use crate::api::read::sorted::SortMemory;
-use crate::api::read::streamed::StreamedResponse;
-use crate::api::read::walk::{RangeIterator, fill, value_memory, with_value};
+use crate::core::{Context, TaskExit};
+use crate::error;
 use crate::limits::{API_DIRECT_BYTES, API_STREAMED_RANGE_BYTES};
+use crate::read::sorted::SortMemory;
+use crate::read::streamed::StreamedResponse;
+use crate::read::walk::{RangeIterator, fill, value_memory, with_value};
 use prost::Message;
 use ringd_proto::etcdserverpb::{Compare, RangeRequest, ResponseHeader, TxnRequest};
-use ringd_runtime::reactor::serve;
+use ringd_reactor::serve;
 use ringd_state_machine::state::compare::{self, TxnRangeCompareEvaluator};
 use ringd_state_machine::state::plan;
 use ringd_state_machine::state::range::{RangeEvaluator, ReadableRevisions};

@@ -10,8 +10,8 @@
 use super::scan_queue::ScanTickets;
 use crate::limits::JSON_STALLED_BUFFERS_PART;
 use crate::limits::backup::{SCAN_VALUES_BYTES, SCANS_RUNNING_MAX};
-use ringd_base::memory::{Class, Pool};
-use ringd_engine::limits::snapshots::SNAPSHOT_CACHE_BYTES;
+use ringd_log_core::limits::snapshots::SNAPSHOT_CACHE_BYTES;
+use ringd_memory::pool::{Class, Pool};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -20,7 +20,7 @@ const BACKUP_CACHE_PART: usize = 4;
 
 /// The memory budget of long reads. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct ReadMemoryBudget {
+pub struct ReadMemoryBudget {
     shared: Arc<ReadMemoryBudgetState>,
 }
 
@@ -104,7 +104,7 @@ impl Drop for StalledReservation {
 
 impl ReadMemoryBudget {
     /// Creates the budget of a member whose largest message has `message_bytes`.
-    pub(crate) fn new(pool: Pool, message_bytes: usize) -> ReadMemoryBudget {
+    pub fn new(pool: Pool, message_bytes: usize) -> ReadMemoryBudget {
         let max = (pool.bounds(Class::Reads).ceiling / 2).max(message_bytes);
         let scans_max = (max / 2 / scan_bytes(max).max(1)).clamp(1, SCANS_RUNNING_MAX);
         ReadMemoryBudget {
@@ -135,7 +135,7 @@ impl ReadMemoryBudget {
     }
 
     /// The tickets of the queue for scans of one kind.
-    pub(in crate::api) fn scan_tickets(&self, kind: ScanKind) -> Arc<ScanTickets> {
+    pub(crate) fn scan_tickets(&self, kind: ScanKind) -> Arc<ScanTickets> {
         self.shared.scans[kind as usize].clone()
     }
 
@@ -247,7 +247,7 @@ impl Drop for ReadMemoryReservation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd_base::memory::PoolBounds;
+    use ringd_memory::pool::PoolBounds;
 
     fn fixed(max: usize) -> ReadMemoryBudget {
         ReadMemoryBudget::new(Pool::new(PoolBounds::fixed(|_| 2 * max)), 0)

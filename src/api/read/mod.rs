@@ -14,7 +14,7 @@ pub(super) mod buffered;
 mod lengths;
 pub(super) mod long_range;
 mod long_txn;
-pub(crate) mod memory;
+pub mod memory;
 pub(super) mod output;
 pub(super) mod pagination;
 pub(super) mod point;

@@ -3,15 +3,15 @@
 //! Once the read has delayed a compaction for too long, the rest of the message is read at once and buffered. If there
 //! is no memory for that, the read fails as if it had arrived after the compaction.
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::encode;
-use crate::api::error;
-use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
-use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
+use crate::core::{Context, TaskExit};
+use crate::encode;
+use crate::error;
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES};
+use crate::read::memory::{MemoryReserveResult, ReadMemoryReservation};
+use crate::read::walk::{RangeIterator, fill, row_length, with_row};
+use ringd_grpc_server::ResponseMemoryPermit;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::ResponseMemoryPermit;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::range::ResponseFieldSelection;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const API_EVICTION_WAIT: Duration = Duration::from_millis(250);
 
 /// A gRPC response message that is being sent in parts.
-pub(in crate::api) struct ResponsePartWriter<'a> {
+pub(crate) struct ResponsePartWriter<'a> {
     cx: &'a Context,
     part: Vec<u8>,
     /// Bytes of the response message that have not been sent, including those buffered in `part`.

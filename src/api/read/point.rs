@@ -3,14 +3,14 @@
 //! A lookup mostly waits for CPU cache misses. Prefetching lets a batch overlap them (`pages::prefetch`), and the
 //! view is pinned only once. A get that arrives alone is still served in the same iteration.
 
-use crate::api::core::{CallParts, Caller, KeyReadingRequest, PendingRead, ProgressHints, ReadPath};
-use crate::api::encode;
-use crate::api::read::records;
-use crate::api::read::short_range::serve_range;
+use crate::core::{CallParts, Caller, KeyReadingRequest, PendingRead, ProgressHints, ReadPath};
+use crate::encode;
 use crate::limits::API_PART_BYTES;
+use crate::read::records;
+use crate::read::short_range::serve_range;
+use ringd_grpc_server::Net;
 use ringd_proto::etcdserverpb::RangeRequest;
 use ringd_proto::wire::EncodedResponseHeader;
-use ringd_runtime::net::Net;
 use ringd_state_machine::mvcc::index::{KeyVersionMetadata, PinnedIndex};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::view::View;
@@ -28,7 +28,7 @@ struct BatchedKeyLookup<'a> {
 }
 
 /// Queues a get until the end of the loop iteration, or until the batch is full.
-pub(in crate::api) fn get(
+pub(crate) fn get(
     parts: &mut CallParts<'_>,
     hints: &mut ProgressHints<'_>,
     net: &mut Net,
@@ -43,7 +43,7 @@ pub(in crate::api) fn get(
 }
 
 /// Serves the queued gets. With several voters, linearizable ones wait for ReadIndex first.
-pub(in crate::api) fn serve_gets(parts: &mut CallParts<'_>, hints: &mut ProgressHints<'_>, net: &mut Net) {
+pub(crate) fn serve_gets(parts: &mut CallParts<'_>, hints: &mut ProgressHints<'_>, net: &mut Net) {
     if parts.reads.gets.is_empty() {
         return;
     }
@@ -61,7 +61,7 @@ pub(in crate::api) fn serve_gets(parts: &mut CallParts<'_>, hints: &mut Progress
 }
 
 /// Serves ranges from the published view.
-pub(in crate::api) fn serve_ranges(
+pub(crate) fn serve_ranges(
     parts: &mut CallParts<'_>,
     hints: &mut ProgressHints<'_>,
     net: &mut Net,

@@ -1,8 +1,8 @@
 //! Loads the page file into memory (the resident page set) after startup, while requests are being served.
 
-use crate::api::core::ReadPath;
-use crate::api::core::reads::store::MvccStoreHandle;
-use ringd_runtime::reactor::serve::{self, PageFileReader};
+use crate::core::ReadPath;
+use crate::core::reads::store::MvccStoreHandle;
+use ringd_reactor::serve::{self, PageFileReader};
 use ringd_storage::pages::PagePreloadProgress;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use std::time::Instant;
 const PRELOAD_READS: usize = 4;
 
 /// Starts preloading the current store's pages into memory. Only one serve core of a member does this.
-pub(in crate::api) fn spawn(reads: &ReadPath) {
+pub(crate) fn spawn(reads: &ReadPath) {
     serve::spawn(run(reads.store.clone()));
 }
 

@@ -3,9 +3,9 @@
 //! Recent records are borrowed from memory. A serve core reads the others asynchronously into its own page cache.
 
 use bytes::Bytes;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::DiskError;
-use ringd_runtime::reactor::serve::{self, PageFile, PageFileReader};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::DiskError;
+use ringd_reactor::serve::{self, PageFile, PageFileReader};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
@@ -60,7 +60,7 @@ impl PageCacheLookupResult {
 
 /// Reads the page store for one serve core. Clones share the page cache and the file.
 #[derive(Clone)]
-pub(crate) struct PageReader {
+pub struct PageReader {
     cache: Rc<RefCell<PageCache>>,
     cache_bytes: usize,
     file: PageFileReader,
@@ -68,7 +68,7 @@ pub(crate) struct PageReader {
 
 impl PageReader {
     /// Creates a reader of `file` with a page cache of `cache_bytes`.
-    pub(crate) fn new(file: PageFileReader, cache_bytes: usize) -> PageReader {
+    pub fn new(file: PageFileReader, cache_bytes: usize) -> PageReader {
         PageReader {
             cache: Rc::new(RefCell::new(PageCache::for_requests(cache_bytes))),
             cache_bytes,
@@ -367,12 +367,12 @@ impl ringd_state_machine::state::read::Records for Records<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::core::TaskExit;
-    use crate::api::read::read_ahead::{ScanReadAhead, load_records};
-    use ringd_base::io::disk::Disk;
-    use ringd_base::io::memory::MemoryDisk;
+    use crate::core::TaskExit;
+    use crate::read::read_ahead::{ScanReadAhead, load_records};
+    use ringd_disk::disk::Disk;
+    use ringd_disk::memory::MemoryDisk;
+    use ringd_reactor::serve::{ReactorThreadOptions, ServeCore};
     use ringd_rpc::grpc::Code;
-    use ringd_runtime::reactor::serve::{ReactorThreadOptions, ServeCore};
     use ringd_state_machine::mvcc::window::EventWindow;
     use ringd_state_machine::state::SKIP_SECRETS;
     use ringd_storage::pages::{

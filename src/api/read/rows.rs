@@ -1,10 +1,10 @@
 //! Encodes the key-values of a long range in batches. Key-values in the in-memory event window or the page cache are
 //! copied without waiting.
 
-use crate::api::encode::{self, row_bytes};
-use crate::api::read::lengths::RecordLengths;
-use crate::api::read::read_ahead;
-use crate::api::read::records::{PageReader, Records, encoded_length, record_id};
+use crate::encode::{self, row_bytes};
+use crate::read::lengths::RecordLengths;
+use crate::read::read_ahead;
+use crate::read::records::{PageReader, Records, encoded_length, record_id};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};

@@ -9,7 +9,7 @@
 //! whole backlog whose clients have stopped reading.
 
 use crate::limits::API_MEMORY_POLL;
-use ringd_runtime::reactor::serve::{self, Notify};
+use ringd_reactor::serve::{self, Notify};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,22 +1,22 @@
 //! Short ranges: served immediately from memory, or after loading a page or two at foreground priority, so that they do
 //! not queue behind long reads.
 
-use crate::api::core::{CallParts, Caller, Context, KeyReadingRequest, ProgressHints, TaskExit, TaskPriority};
-use crate::api::encode::{self, Identity, TxnRangeResolver};
-use crate::api::error;
-use crate::api::read::long_range::send_range;
-use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
+use crate::core::{CallParts, Caller, Context, KeyReadingRequest, ProgressHints, TaskExit, TaskPriority};
+use crate::encode::{self, Identity, TxnRangeResolver};
+use crate::error;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
+use crate::read::long_range::send_range;
+use crate::read::records::{PageCacheLookupResult, PageReader, Records};
+use ringd_grpc_server::Net;
 use ringd_proto::etcdserverpb::RangeRequest;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::mvcc::index::PinnedIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::RangeEvaluator;
 use ringd_storage::pages::{PageAddress, RecordId};
 
 /// The result of trying to encode a short range.
-pub(in crate::api) enum ShortRange {
+pub(crate) enum ShortRange {
     /// The encoded response.
     Response(Vec<u8>),
     /// This page has to be loaded first, to read the record with this id.
@@ -26,7 +26,7 @@ pub(in crate::api) enum ShortRange {
 }
 
 /// Encodes the response to a range whose key-values have been found.
-pub(in crate::api) fn encode_short_range(
+pub(crate) fn encode_short_range(
     run: &RangeEvaluator,
     keys: &PinnedIndex<'_, View>,
     view: &View,
@@ -45,7 +45,7 @@ pub(in crate::api) fn encode_short_range(
 }
 
 /// Runs `finish`, and retries with the records that it lacks taken from the page cache. Fails if they are not cached.
-pub(in crate::api) fn finish_cached<T>(
+pub(crate) fn finish_cached<T>(
     keys: &PinnedIndex<'_, View>,
     records: &mut Records<'_>,
     pages: &PageReader,
@@ -71,7 +71,7 @@ pub(in crate::api) fn finish_cached<T>(
 
 /// Serves a range from the published view: immediately if it is short and in memory, otherwise from a task. A
 /// medium range is also encoded whole, in a long task: measuring and then streaming it would take 50 % longer.
-pub(in crate::api) fn serve_range(
+pub(crate) fn serve_range(
     parts: &mut CallParts<'_>,
     hints: &mut ProgressHints<'_>,
     net: &mut Net,
@@ -127,7 +127,7 @@ pub(in crate::api) fn serve_range(
 }
 
 /// Whether a page is small enough to be loaded at foreground priority, for a short range.
-pub(in crate::api) fn is_small_page(address: &PageAddress) -> bool {
+pub(crate) fn is_small_page(address: &PageAddress) -> bool {
     address.length() <= API_PART_BYTES
 }
 

@@ -4,12 +4,12 @@
 //! pass, as many as fit. Nearly every range needs one pass. The index and the memory of a pass are both parts of
 //! `--memory-budget`, which bounds the number of passes.
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::read::memory::ReadMemoryReservation;
-use crate::api::read::value_order;
-use crate::api::read::walk::{RangeIterator, value_memory, with_cached_value, with_value};
+use crate::core::{Context, TaskExit};
 use crate::limits::{API_VALUE_COPIES, API_WALK_ROWS};
-use ringd_runtime::reactor::serve;
+use crate::read::memory::ReadMemoryReservation;
+use crate::read::value_order;
+use crate::read::walk::{RangeIterator, value_memory, with_cached_value, with_value};
+use ringd_reactor::serve;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey};
 use std::cmp::Ordering;
 

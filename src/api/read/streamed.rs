@@ -5,16 +5,15 @@
 //! rejected for the size of its response, so `api::services::txn_response` bounds them before the
 //! proposal.
 
-use crate::api::core::{Context, TaskExit, WriteRequest};
-use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
-use crate::api::error;
-use crate::api::read::memory::MemoryReserveResult;
-use crate::api::read::output::ResponsePartWriter;
-use crate::api::read::sorted::{SortMemory, SortedRange};
-use crate::api::read::value_order;
-use crate::api::read::walk::{EncodedRangeSize, RangeIterator, fill, measure, value_memory, with_value};
+use crate::core::{Context, TaskExit, WriteRequest};
+use crate::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
+use crate::error;
 use crate::limits::API_DIRECT_BYTES;
-use ringd_base::varint::put_varint;
+use crate::read::memory::MemoryReserveResult;
+use crate::read::output::ResponsePartWriter;
+use crate::read::sorted::{SortMemory, SortedRange};
+use crate::read::value_order;
+use crate::read::walk::{EncodedRangeSize, RangeIterator, fill, measure, value_memory, with_value};
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -23,6 +22,7 @@ use ringd_state_machine::state::outcome::{
 };
 use ringd_state_machine::state::plan::ReadTxn;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
+use ringd_wire_format::varint::put_varint;
 
 /// Tag of `PutResponse.prev_kv`.
 const PREV_KV: u8 = KVS;

@@ -4,10 +4,10 @@
 //! first bytes will do. Each value is instead read once, and reduced to where and how it differs from a pivot. Only
 //! the values that still tie are read again, with one of them as the pivot.
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::read::walk::with_value;
+use crate::core::{Context, TaskExit};
 use crate::limits::API_WALK_ROWS;
-use ringd_runtime::reactor::serve;
+use crate::read::walk::with_value;
+use ringd_reactor::serve;
 use ringd_state_machine::state::range::RangeResultKey;
 use std::cmp::Ordering;
 

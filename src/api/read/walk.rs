@@ -1,12 +1,12 @@
 //! Walks over the key-values of a long response, a batch at a time: once to measure them, once to send them.
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::encode::{self, row_bytes};
-use crate::api::read::lengths::MeasuringIndex;
-use crate::api::read::records::{Records, record_id};
-use crate::api::read::rows::KeyValueBatch;
+use crate::core::{Context, TaskExit};
+use crate::encode::{self, row_bytes};
 use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_VERIFIED_BYTES, API_WALK_ROWS};
-use ringd_runtime::reactor::serve;
+use crate::read::lengths::MeasuringIndex;
+use crate::read::records::{Records, record_id};
+use crate::read::rows::KeyValueBatch;
+use ringd_reactor::serve;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;

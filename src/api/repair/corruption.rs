@@ -7,12 +7,12 @@
 //! The second check costs almost nothing, so among ringd members it always runs. Without its feature gate it raises no
 //! alarm, and only starts the comparison that takes an outvoted member out of service (safety rule 53).
 
-use crate::api::core::CoreHandle;
-use crate::api::peers::task_context::PeerTaskContext;
-use crate::api::repair::hash_kv::{self, COMPACTED, FUTURE, HashError};
-use crate::peers::transport::PeerRequest;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_runtime::reactor::serve;
+use crate::core::CoreHandle;
+use crate::peers::task_context::PeerTaskContext;
+use crate::repair::hash_kv::{self, COMPACTED, FUTURE, HashError};
+use ringd_log_core::mailbox::messages::Request;
+use ringd_peers::transport::PeerRequest;
+use ringd_reactor::serve;
 use ringd_state_machine::mvcc::compactions::KvHash;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::members::Member;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The intervals of the periodic corruption checks; `None` disables one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CorruptionChecks {
+pub struct CorruptionChecks {
     /// The interval of the check that hashes the whole history.
     pub periodic: Option<Duration>,
     /// The interval of the check that compares compaction hashes.
@@ -172,7 +172,7 @@ async fn send_hash_request(cx: &PeerTaskContext, urls: &[String], body: &str) ->
 }
 
 /// Runs the corruption check of the whole history at each interval while this member is the leader.
-pub(crate) async fn monitor(core: CoreHandle, interval: Duration) {
+pub async fn monitor(core: CoreHandle, interval: Duration) {
     let cx = PeerTaskContext::new(&core);
     tracing::info!(?interval, "enabled corruption checking");
     while wait_interval(&cx, interval).await {
@@ -249,7 +249,7 @@ fn find_mismatch(
 }
 
 /// Runs the compaction hash check at each interval while this member is the leader.
-pub(crate) async fn monitor_compactions(core: CoreHandle, interval: Duration, raises_alarm: bool) {
+pub async fn monitor_compactions(core: CoreHandle, interval: Duration, raises_alarm: bool) {
     let cx = PeerTaskContext::new(&core);
     let mut checked = 0;
     while wait_interval(&cx, interval).await {

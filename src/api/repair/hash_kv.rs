@@ -1,16 +1,16 @@
 //! `/members/hashkv`: serves the hash of this member's history to its peers.
 
-use crate::api::core::{CoreEnv, CoreHandle, PeerLink, TaskExit, all_readable};
-use crate::api::error;
-use crate::api::hash::{KvHistoryReader, StoreReader, source};
-use crate::api::http::response::{Response, respond};
-use crate::limits::transport::HASH_REQUEST_BYTES_MAX;
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
-use ringd_engine::limits::PIN_AGE_MAX;
-use ringd_engine::log_core::mailbox::messages::Request;
+use crate::core::{CoreEnv, CoreHandle, PeerLink, TaskExit, all_readable};
+use crate::error;
+use crate::hash::{KvHistoryReader, StoreReader, source};
+use crate::http::response::{Response, respond};
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::limits::PIN_AGE_MAX;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_peers::limits::transport::HASH_REQUEST_BYTES_MAX;
+use ringd_peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
+use ringd_reactor::serve;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::compactions::KvHash;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::StateError;
@@ -20,15 +20,15 @@ use serde_json::Value;
 use std::time::Instant;
 
 /// The path of the peer endpoint for hashes.
-pub(in crate::api) const PATH: &str = "/members/hashkv";
+pub(crate) const PATH: &str = "/members/hashkv";
 /// etcd's errors for revisions that cannot be hashed. Peers match these texts.
-pub(in crate::api) const COMPACTED: &str = "mvcc: required revision has been compacted";
-pub(in crate::api) const FUTURE: &str = "mvcc: required revision is a future revision";
+pub(crate) const COMPACTED: &str = "mvcc: required revision has been compacted";
+pub(crate) const FUTURE: &str = "mvcc: required revision is a future revision";
 /// The request that tells a member that a quorum has other data. etcd sees only a request for a future revision.
 pub(super) const DIFFERENCE_REPORT: &str = r#"{"revision":9223372036854775807,"differs":true}"#;
 
 /// Why a hash could not be computed.
-pub(in crate::api) enum HashError {
+pub(crate) enum HashError {
     /// The revision is compacted or in the future.
     BadRevision(StateError),
     /// Reading the history failed.
@@ -37,7 +37,7 @@ pub(in crate::api) enum HashError {
 
 /// Returns the hash of the history up to `revision` (0 for all of it) and the store's newest revision. As in etcd, the
 /// stored hash of a compaction at that revision takes precedence.
-pub(in crate::api) async fn hash_at(core: &CoreHandle, revision: i64) -> Result<(KvHash, i64), HashError> {
+pub(crate) async fn hash_at(core: &CoreHandle, revision: i64) -> Result<(KvHash, i64), HashError> {
     let begun = core.with_reads(|reads| {
         let view = reads.index.pin().view().clone();
         if let Some(stored_hash) = reads.pins.readers.compactions().hash_at(revision) {
@@ -116,7 +116,7 @@ fn hash_response(cluster_id: u64, hash: KvHash, revision: i64) -> Response {
 }
 
 /// Handles a peer's request for a hash.
-pub(in crate::api) fn handle(
+pub(crate) fn handle(
     env: &CoreEnv,
     peers: &PeerLink,
     net: &mut Net,

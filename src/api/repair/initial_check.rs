@@ -6,14 +6,14 @@
 
 use super::hash_kv::{HashError, hash_at};
 use super::member_hashes::collect;
-use crate::api::core::CoreHandle;
-use crate::api::peers::task_context::PeerTaskContext;
-use crate::peers::transport::identity::SourceMember;
-use ringd_base::io::corruption::Damage;
-use ringd_engine::consensus::node::quorum;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::peer_protocol::hashes::MemberHashes;
-use ringd_runtime::reactor::serve;
+use crate::core::CoreHandle;
+use crate::peers::task_context::PeerTaskContext;
+use ringd_disk::damage::Damage;
+use ringd_log_core::consensus::node::quorum;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::peer_protocol::hashes::MemberHashes;
+use ringd_peers::transport::identity::SourceMember;
+use ringd_reactor::serve;
 use ringd_state_machine::state::members::Member;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub enum InitialCheckError {
 }
 
 /// Runs the initial corruption check.
-pub(crate) async fn run(core: &CoreHandle, members: &[Member], may_repair: bool) -> Result<(), InitialCheckError> {
+pub async fn run(core: &CoreHandle, members: &[Member], may_repair: bool) -> Result<(), InitialCheckError> {
     let cx = PeerTaskContext::new(core);
     let id = format!("{:x}", cx.member_id);
     tracing::info!("local-member-id" = id, timeout = ?cx.timeout, "starting initial corruption check");

@@ -1,20 +1,20 @@
 //! `/members/key-versions`: gives a peer this member's values of a key whose delta entry it cannot expand.
 
-use crate::api::core::{CoreEnv, PeerLink, ReadPath};
-use crate::api::http::response::{Response, respond};
-use crate::api::read::records::{KeyValueReadError, PageReader};
-use crate::peers::repair::key_versions::{BEHIND, decode_query, encode_found};
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
-use ringd_base::io::crc::crc32c;
-use ringd_engine::log_core::mailbox::messages::Request;
+use crate::core::{CoreEnv, PeerLink, ReadPath};
+use crate::http::response::{Response, respond};
+use crate::read::records::{KeyValueReadError, PageReader};
+use ringd_disk::crc::crc32c;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::mailbox::messages::Request;
+use ringd_peers::repair::key_versions::{BEHIND, decode_query, encode_found};
+use ringd_peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
+use ringd_reactor::serve;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::delta::find_version;
 
-pub(in crate::api) fn handle(
+pub(crate) fn handle(
     env: &CoreEnv,
     reads: &ReadPath,
     peers: &PeerLink,

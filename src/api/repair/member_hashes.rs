@@ -2,19 +2,19 @@
 
 use super::corruption::{PeerHashError, report_difference, request_hash};
 use super::hash_kv::hash_at;
-use crate::api::core::CoreHandle;
-use crate::api::peers::task_context::PeerTaskContext;
-use crate::peers::transport::identity::SourceMember;
-use ringd_engine::limits::PIN_AGE_MAX;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::peer_protocol::hashes::MemberHashes;
-use ringd_engine::peer_protocol::messages::HashRequest;
-use ringd_runtime::reactor::serve;
+use crate::core::CoreHandle;
+use crate::peers::task_context::PeerTaskContext;
+use ringd_log_core::limits::PIN_AGE_MAX;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::peer_protocol::hashes::MemberHashes;
+use ringd_log_core::peer_protocol::messages::HashRequest;
+use ringd_peers::transport::identity::SourceMember;
+use ringd_reactor::serve;
 use ringd_state_machine::mvcc::compactions::KvHash;
 use std::time::Instant;
 
 /// Compares the members' hashes for the log core.
-pub(crate) fn spawn(core: &CoreHandle, request: HashRequest, peers: Vec<SourceMember>) {
+pub fn spawn(core: &CoreHandle, request: HashRequest, peers: Vec<SourceMember>) {
     let mut cx = PeerTaskContext::new(core);
     serve::spawn_background(async move {
         // A large store takes minutes to hash. A request for a future revision fails at once, and so shows which peers

@@ -21,9 +21,9 @@
 //! A corrupt page that a client's read finds takes another way to the log core, `api::core::forward_corruption`. The
 //! hashes themselves are computed in `api::hash`, which also serves clients.
 
-pub(crate) mod corruption;
+pub mod corruption;
 pub(super) mod hash_kv;
-pub(crate) mod initial_check;
+pub mod initial_check;
 pub(super) mod key_versions;
-pub(crate) mod member_hashes;
-pub(crate) mod scrub;
+pub mod member_hashes;
+pub mod scrub;

@@ -1,14 +1,14 @@
-//! Runs the [scrubber](ringd_engine::log_core::repair::scrub) as background work of one serve core.
+//! Runs the [scrubber](ringd_log_core::repair::scrub) as background work of one serve core.
 
-use crate::api::core::reads::store::MvccStoreHandle;
-use crate::api::core::{CoreHandle, query};
+use crate::core::reads::store::MvccStoreHandle;
+use crate::core::{CoreHandle, query};
+use crate::counters::ScrubMetrics;
 use crate::limits::SCRUB_READ_COST_MIN;
-use ringd_base::metrics::ScrubMetrics;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::log_core::mailbox::rpc;
-use ringd_engine::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
-use ringd_engine::log_core::repair::scrub::{ScrubStep, Scrubber};
-use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::rpc;
+use ringd_log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
+use ringd_log_core::repair::scrub::{ScrubStep, Scrubber};
+use ringd_reactor::serve::{self, PageFileReader};
 use ringd_state_machine::state_table::Operation;
 use std::ops::Range;
 use std::path::Path;
@@ -23,7 +23,7 @@ const SCRUB_RESTART_DELAY: Duration = Duration::from_secs(1);
 const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// Begins a pass every `interval`, until the serve core stops.
-pub(crate) async fn run(core: CoreHandle, interval: Duration) {
+pub async fn run(core: CoreHandle, interval: Duration) {
     let first_delay = interval.min(SCRUB_FIRST_DELAY);
     let mut pause = first_delay;
     loop {

@@ -1,8 +1,8 @@
 //! The service `ringdpb.Admin`: calls that etcd does not have.
 
-use crate::api::core::Context;
-use ringd_engine::log_core::mailbox::profile::MemberRole;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::core::Context;
+use ringd_log_core::mailbox::profile::MemberRole;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::ringdpb::{self, MemberRolesRequest, MemberRolesResponse, member_role::Role};
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::state::members::Member;

@@ -1,12 +1,12 @@
 //! The Auth service. Users and roles are replicated state, so apply validates everything except passwords.
 
-use crate::api::auth::passwords::COMMON_LANE;
-use crate::api::core::{Context, run_password_job};
-use crate::api::error;
-use crate::api::method::Permission;
-use crate::api::peers::versions;
+use crate::auth::passwords::COMMON_LANE;
+use crate::core::{Context, run_password_job};
+use crate::error;
 use crate::limits::auth::ACCOUNT_BYTES_MAX;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::method::Permission;
+use crate::peers::versions;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::*;
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::{AuthError, AuthResponse, ROOT};

@@ -1,20 +1,20 @@
 //! `Maintenance.Snapshot`, which streams the state in etcd's database format.
 
-use crate::api::core::{CallParts, Caller, Context, ScanTurn, TaskExit, TaskPriority};
-use crate::api::error;
-use crate::api::method::{Method, Permission};
-use crate::api::read::memory::ScanKind;
+use crate::core::{CallParts, Caller, Context, ScanTurn, TaskExit, TaskPriority};
+use crate::error;
 use crate::limits::backup::API_SNAPSHOT_JSON_PART_BYTES;
-use crate::peers::snapshots::bbolt_source::{SnapshotReadError, SnapshotSender};
+use crate::method::{Method, Permission};
+use crate::read::memory::ScanKind;
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf, Bytes};
 use prost::Message;
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::rpc;
+use ringd_peers::snapshots::bbolt_source::{SnapshotReadError, SnapshotSender};
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use ringd_reactor::serve::{self, Either, PageFileReader};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve::{self, Either, PageFileReader};
 use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
 use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::state::backend::EtcdDbExporter;

@@ -1,25 +1,25 @@
 //! The Cluster service and `Maintenance.MoveLeader`: membership changes and leadership transfer.
 
-use crate::api::core::{Context, ViewBasis};
-use crate::api::error;
-use crate::api::method::Method;
-use crate::api::peers::forward::forward_promotion;
-use crate::api::peers::profiles;
-use crate::api::peers::task_context::PeerTaskContext;
+use crate::core::{Context, ViewBasis};
+use crate::error;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
 use crate::limits::assembly::DEPARTURE_DRAINS_MAX;
 use crate::limits::services::{MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX};
+use crate::method::Method;
+use crate::peers::forward::forward_promotion;
+use crate::peers::profiles;
+use crate::peers::task_context::PeerTaskContext;
 use ringd_config::urls::strict_url;
-use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{
     Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
 };
+use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::identity;
 use ringd_state_machine::state::members::Member;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! `Maintenance.Defragment`.
 
-use crate::api::core::Context;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::core::Context;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::reactor::serve;
 use ringd_storage::pages::DefragmentationError;
 use std::time::{Duration, Instant};
 

@@ -1,24 +1,24 @@
 //! ringd's Diagnostics service: the store's usage by prefix, and the member's load and settings.
 
-use crate::api::core::observers::load::{LoadMeasurementRequest, LoadReport, PerCoreCallLoad};
-use crate::api::core::{CallParts, Caller, Context, ScanTurn, TaskExit, TaskPriority};
-use crate::api::error;
+use crate::core::observers::load::{LoadMeasurementRequest, LoadReport, PerCoreCallLoad};
+use crate::core::{CallParts, Caller, Context, ScanTurn, TaskExit, TaskPriority};
+use crate::error;
 use crate::limits::API_SLICE_ROWS;
 use crate::limits::diagnostics::LOAD_WATCHES_MAX;
 use bytes::Bytes;
 use prost::Message;
 use raft::ProgressState;
-use ringd_base::limits::PREFIX_DEPTH_MAX;
-use ringd_engine::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN, LOAD_MEASUREMENTS_MAX};
-use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::Net;
+use ringd_keys::PREFIX_DEPTH_MAX;
+use ringd_log_core::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN, LOAD_MEASUREMENTS_MAX};
+use ringd_log_core::mailbox::messages::Status as MemberStatus;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
 use ringd_proto::ringdpb::{
     LoadRequest, LoadResponse, MemberProgress, Setting, SettingsRequest, SettingsResponse, UsageRequest, UsageResponse,
 };
+use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::index::PinnedIndex;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};

@@ -6,11 +6,11 @@
 //! Without a downgrade in progress, a cancellation makes imported members stop holding the cluster version at their old
 //! etcd's (`api::peers::version_hold`).
 
-use crate::api::core::Context;
-use crate::api::method::Permission;
-use crate::api::peers::versions;
-use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::core::Context;
+use crate::method::Permission;
+use crate::peers::versions;
+use ringd_log_core::mailbox::messages::Status as MemberStatus;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, InternalRaftRequest, downgrade_request::DowngradeAction,
 };

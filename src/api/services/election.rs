@@ -1,10 +1,11 @@
 //! The Election service: candidates wait in a [`LockWaitQueue`], and the first one is the leader.
 
 use super::wait_queue::{LockWaitQueue, LockWaiterKey, first_kv, revision, unknown_error};
-use crate::api::core::{CallParts, Caller, Context, TaskExit, TaskPriority};
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::{CallParts, Caller, Context, TaskExit, TaskPriority};
+use crate::error;
+use crate::method::Method;
 use bytes::Bytes;
+use ringd_grpc_server::Net;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
 use ringd_proto::mvccpb::{KeyValue, event::EventType};
@@ -13,7 +14,6 @@ use ringd_proto::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use std::convert::Infallible;
 
 pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<CampaignResponse, Status> {

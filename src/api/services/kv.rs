@@ -1,19 +1,20 @@
 //! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
 use super::txn_response::ResponseMemory;
-use crate::api::core::keyed::KeyedRequest;
-use crate::api::core::{
+use crate::core::keyed::KeyedRequest;
+use crate::core::{
     CallParts, Caller, Context, PendingRead, ProgressHints, Proposal, TaskExit, TaskPriority, WriteRequest,
 };
-use crate::api::encode::SinglePutTxnResponse;
-use crate::api::error;
-use crate::api::read::buffered::{self, AppliedWrite};
-use crate::api::read::point;
-use crate::api::read::short_range::serve_range;
+use crate::encode::SinglePutTxnResponse;
+use crate::error;
 use crate::limits::{SPARE_TXN_OPERATIONS_MAX, TXN_KEPT_VALUES_PART};
+use crate::read::buffered::{self, AppliedWrite};
+use crate::read::point;
+use crate::read::short_range::serve_range;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
 use ringd_flow::WriteCost;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::rpc::AppliedProposal;
 use ringd_proto::depth::{NormalForm, decode_hot, decode_txn, decode_write};
 use ringd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
@@ -21,7 +22,6 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::limits::TXN_VISITED_KEYS_MAX;
 use ringd_state_machine::state::cost::{self, TxnEstimate};
 use ringd_state_machine::state::delta::GuardedPut;

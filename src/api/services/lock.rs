@@ -1,8 +1,8 @@
 //! The Lock service: a lock is a [`LockWaitQueue`], and the first entry holds it.
 
 use super::wait_queue::{LockWaitQueue, first_kv};
-use crate::api::core::Context;
-use crate::api::method::Method;
+use crate::core::Context;
+use crate::method::Method;
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use ringd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};

@@ -1,13 +1,14 @@
 //! `Maintenance.Status`, `Maintenance.Alarm`, and the gRPC Health service.
 
-use crate::api::core::{CallParts, Caller, Context, ViewBasis};
-use crate::api::error;
-use crate::api::method::{Method, Permission};
+use crate::core::{CallParts, Caller, Context, ViewBasis};
+use crate::error;
 use crate::limits::services::ALARMS_MAX;
+use crate::method::{Method, Permission};
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::messages::Status as MemberStatus;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{
@@ -17,7 +18,6 @@ use ringd_proto::etcdserverpb::{
 use ringd_proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use ringd_proto::texts::{ALARM_KIND, ALARM_MEMBER, DISK_FULL, NO_LEADER, OUT_OF_SPACE};
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::net::Net;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::version::storage_version;
 

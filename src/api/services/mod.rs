@@ -27,14 +27,14 @@ use super::method::{Method, methods};
 use super::read::{buffered, long_range, point, preload};
 use super::{error, hash, http};
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::messages::Reply;
-use ringd_engine::log_core::mailbox::rpc::{self, Propose, ReadIndex};
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::mailbox::messages::Reply;
+use ringd_log_core::mailbox::rpc::{self, Propose, ReadIndex};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
-use ringd_runtime::net::{HttpExchangeId, Net};
 
 /// The implementation of [`RequestHandlers`] that routes to all gRPC services and HTTP endpoints.
-pub(crate) struct ApiRouter;
+pub struct ApiRouter;
 
 /// Calls a handler with the parts that its kind in the table of methods takes.
 macro_rules! invoke {
@@ -123,14 +123,14 @@ impl RequestHandlers for ApiRouter {
 }
 
 /// Makes this serve core hash every compaction, and preload the page file. Only one serve core of a member does so.
-pub(crate) fn start_store_tasks(core: &mut ApiCore) {
+pub fn start_store_tasks(core: &mut ApiCore) {
     let mut parts = core.hasher_parts();
     hash::compaction::enable(&mut parts);
     preload::spawn(parts.reads);
 }
 
 /// Handles a reply from the log core.
-pub(crate) fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
+pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     core.follow_store();
     if let Reply::Published = reply {
         hash::compaction::poll(&mut core.hasher_parts());

@@ -1,14 +1,14 @@
 //! The calls of `ringdpb.Admin` that set, delete and list the quotas by prefix.
 
-use crate::api::core::{Context, ViewBasis};
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::{Context, ViewBasis};
+use crate::error;
 use crate::limits::QUOTA_LIST_PREFIXES_MAX;
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::messages::QuotaQuery;
-use ringd_engine::log_core::mailbox::rpc;
+use ringd_keys::printable;
+use ringd_log_core::mailbox::messages::QuotaQuery;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::ResponseHeader;
-use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{
     Quota, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaSetRequest,
     QuotaSetResponse,

@@ -1,11 +1,12 @@
 //! gRPC server reflection, which lets tools such as `grpcurl` discover services and messages. etcd does not have it.
 
-use crate::api::core::{CallParts, Caller};
-use crate::api::error;
-use crate::api::leases::keep_alive::apply_backpressure;
-use crate::api::method::Method;
+use crate::core::{CallParts, Caller};
+use crate::error;
+use crate::leases::keep_alive::apply_backpressure;
+use crate::method::Method;
 use bytes::Bytes;
 use prost::Message;
+use ringd_grpc_server::Net;
 use ringd_proto::depth::decode;
 use ringd_proto::files::{self, ProtoFileDescriptor};
 use ringd_proto::reflection::server_reflection_request::MessageRequest;
@@ -15,7 +16,6 @@ use ringd_proto::reflection::{
     ServerReflectionResponse, ServiceResponse,
 };
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::net::Net;
 use std::collections::BTreeSet;
 
 pub(super) fn info(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {

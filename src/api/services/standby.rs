@@ -1,18 +1,18 @@
 //! The calls of `ringdpb.Admin` behind `ringctl replicate`, `switchover` and `promote`.
 
-use crate::api::core::Context;
-use crate::api::error;
-use crate::api::method::Permission;
+use crate::core::Context;
+use crate::error;
 use crate::limits::STANDBY_BATCH_OVERHEAD_BYTES;
-use ringd_engine::limits::STANDBY_BATCH_BYTES;
-use ringd_engine::log_core::mailbox::messages::StandbyReport;
-use ringd_engine::log_core::mailbox::rpc;
+use crate::method::Permission;
+use ringd_log_core::mailbox::messages::StandbyReport;
+use ringd_log_core::mailbox::rpc;
 use ringd_proto::ringdpb::{
     AccountsExportRequest, AccountsExportResponse, MemberLimit, StandbyAppendRequest, StandbyAppendResponse,
     StandbyChangeRequest, StandbyChangeResponse, StandbyStatusRequest, StandbyStatusResponse,
 };
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve;
+use ringd_state_machine::limits::standby::STANDBY_BATCH_BYTES;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::standby::{self, StandbyError};
 use std::cell::Cell;

@@ -4,15 +4,15 @@
 //! not be rejected, so the memory is reserved first. If the estimate proves far too low, apply gives up the response
 //! (`state::run::txn`).
 
-use crate::api::core::{Context, TaskExit};
-use crate::api::error;
-use crate::api::read::memory::ReadMemoryReservation;
+use crate::core::{Context, TaskExit};
+use crate::error;
 use crate::limits::{
     API_STREAMED_RANGE_BYTES, API_WALK_ROWS, TXN_OPERATION_BYTES, TXN_STEPS_BYTES_MIN, TXN_UNRESERVED_BYTES,
 };
+use crate::read::memory::ReadMemoryReservation;
 use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::cost::TxnEstimate;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
 

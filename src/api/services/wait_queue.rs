@@ -6,9 +6,9 @@
 //! The queue uses nested calls with the caller's identity ([`Context::client`]), so with authentication the caller
 //! needs permission for the keys under the name.
 
-use crate::api::core::{Context, InProcessClient, InProcessStream};
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::{Context, InProcessClient, InProcessStream};
+use crate::error;
+use crate::method::Method;
 use bytes::Bytes;
 use prost::Message;
 use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -4,20 +4,20 @@
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
 
 use super::watch_access::{authorize_all, authorize_create, go_status};
-use crate::api::core::keyed::KeyedRequest;
-use crate::api::core::{CallParts, Caller, CoreEnv, ProgressHints, ReadPath, Watches, WatchesRequest};
-use crate::api::error;
-use crate::api::method::Method;
-use crate::api::read::records::KeyValueReadError;
+use crate::core::keyed::KeyedRequest;
+use crate::core::{CallParts, Caller, CoreEnv, ProgressHints, ReadPath, Watches, WatchesRequest};
+use crate::error;
+use crate::method::Method;
+use crate::read::records::KeyValueReadError;
 use bytes::Bytes;
 use ringd_flow::Flow;
+use ringd_grpc_server::Net;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::watch_create_request::FilterType;
 use ringd_proto::etcdserverpb::watch_request::RequestUnion;
 use ringd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use ringd_state_machine::state_table::Operation;

@@ -7,12 +7,12 @@
 //! * etcd's `grpc-proxy` carries all its clients' watches with the first one's token, and never gets another. The only
 //!   end that it passes on is a compaction. So its watches end as compacted, at the revision from which to watch again.
 
-use crate::api::core::{CallParts, Caller, Calls, Watches};
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::{CallParts, Caller, Calls, Watches};
+use crate::error;
 use crate::limits::auth::WATCH_SUSPENSION_MAX;
+use crate::method::Method;
+use ringd_grpc_server::Net;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 use ringd_state_machine::auth::{AuthError, Permissions, Principal};
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::mvcc::watch::{WatchAccess, WatchVerdict};

@@ -1,6 +1,6 @@
 //! Key prefixes with wildcards.
 
-use ringd_base::limits::PREFIX_BYTES_MAX;
+use ringd_keys::PREFIX_BYTES_MAX;
 
 const SEPARATOR: u8 = b'/';
 

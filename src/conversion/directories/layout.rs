@@ -10,11 +10,11 @@
 //! in the place of `db`, which leaves the previous one under the other name.
 
 use super::SnapAndWalDirs;
-use crate::conversion::error::ConversionError;
-use crate::conversion::files::unless_absent;
-use crate::log_core::boot::database::{DatabaseKind, GUARD_BYTES, GUARD_MARK, OLD_PAGE_FILE, PAGE_FILE};
-use ringd_base::io::disk::{Disk, Operation};
-use ringd_base::io::file_system::{FileStatus, FileSystem};
+use crate::error::ConversionError;
+use crate::files::unless_absent;
+use ringd_disk::disk::{Disk, Operation};
+use ringd_disk::file_system::{FileStatus, FileSystem};
+use ringd_log_core::boot::database::{DatabaseKind, GUARD_BYTES, GUARD_MARK, OLD_PAGE_FILE, PAGE_FILE};
 use ringd_storage::limits::pages::PAGE_BYTES;
 use ringd_storage::pages::is_page_file;
 use std::path::{Path, PathBuf};

@@ -4,10 +4,10 @@ pub(super) mod layout;
 
 use super::error::{ConversionError, failed};
 use super::files::Files;
-use crate::log_core::boot::database::{DatabaseKind, OLD_PAGE_FILE, PAGE_FILE};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::boot::database::{DatabaseKind, OLD_PAGE_FILE, PAGE_FILE};
 use ringd_storage::wal::SegmentName;
 use ringd_storage::wal::offline::is_created_by_ringd;
 use std::ops::ControlFlow;

@@ -5,7 +5,7 @@
 //! and stops the member.
 
 use super::{Disk, DiskCompletion, FaultyDisk, InFlightDiskOp, Operation, errno, file_of};
-use crate::io::disk::DiskError;
+use crate::disk::DiskError;
 
 /// A helper thread's handle to the disk. Created for each use.
 pub struct HelperThreadDisk<'a> {

@@ -1,8 +1,8 @@
 //! Tests of the faulty disk.
 
 use super::*;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::OpenMode;
+use crate::buffer::AlignedBuffer;
+use crate::disk::OpenMode;
 use std::collections::BTreeSet;
 
 fn filled(byte: u8, length: usize) -> AlignedBuffer {

@@ -1,12 +1,12 @@
 //! Responses to plain HTTP requests, over HTTP/1.1 and HTTP/2.
 
 use super::Net;
-use crate::net::connection::Connection;
-use crate::net::ids::{Call, HttpExchangeId, OriginatingClientRequest, RequestId};
-use crate::net::plain::NonGrpcHttp2Requests;
-use crate::net::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
-use crate::reactor::serve::Notify;
+use crate::connection::Connection;
+use crate::ids::{Call, HttpExchangeId, OriginatingClientRequest, RequestId};
+use crate::plain::NonGrpcHttp2Requests;
+use crate::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use bytes::Bytes;
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc::CallId;
 use ringd_rpc::http::{self, http1::ResponseError};
 use ringd_rpc::limits::HTTP_OUTPUT_BYTES;
@@ -166,7 +166,7 @@ impl Net {
 
     /// Whether the client whose request caused an in-process call is still waiting. As in Go's server, an HTTP/1.1
     /// client that has half-closed counts as gone, although a response that is ready soon still reaches it.
-    pub(in crate::net) fn is_awaited(&self, parent: &OriginatingClientRequest) -> bool {
+    pub(crate) fn is_awaited(&self, parent: &OriginatingClientRequest) -> bool {
         let exchange = match parent {
             OriginatingClientRequest::Call(call, _) => return self.is_open(*call),
             OriginatingClientRequest::Exchange(exchange) => *exchange,

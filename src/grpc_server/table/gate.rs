@@ -9,9 +9,9 @@
 //! Closing such connections instead would fail the calls of a client that has no other endpoint.
 
 use super::Net;
-use crate::net::ids::{Call, GrpcCallLocator};
-use crate::net::options::Gate;
-use crate::net::protocol::ConnectionProtocol;
+use crate::ids::{Call, GrpcCallLocator};
+use crate::options::Gate;
+use crate::protocol::ConnectionProtocol;
 use ringd_rpc::http::ErrorCode;
 
 impl Net {
@@ -25,7 +25,7 @@ impl Net {
         }
     }
 
-    pub(in crate::net) fn apply_gate(&mut self, slot: usize) {
+    pub(crate) fn apply_gate(&mut self, slot: usize) {
         let now = self.now();
         let connection = &mut self.connections[slot];
         if self.gate == Gate::Open {

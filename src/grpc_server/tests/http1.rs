@@ -1,7 +1,7 @@
 //! HTTP/1.1 on the gRPC port.
 
 use super::*;
-use crate::net::{AcceptedProtocols, ListenerSettings};
+use crate::{AcceptedProtocols, ListenerSettings};
 
 /// Serves a connection that the handler took ownership of: responds with the request body's length, then closes.
 pub(super) async fn count_body(stream: SocketStream, mut connection: http::http1::Connection) {

@@ -1,7 +1,7 @@
 //! In-process gRPC calls, made on behalf of HTTP/1.1 clients.
 
 use super::*;
-use crate::net::{InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, OriginatingClientRequest};
+use crate::{InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, OriginatingClientRequest};
 use ringd_rpc::http::HeaderList;
 use ringd_rpc::limits::HTTP_STREAM_QUEUE_BYTES;
 

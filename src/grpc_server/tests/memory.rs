@@ -2,8 +2,8 @@
 //! responses are still served.
 
 use super::*;
-use crate::limits::RECEIVE_BYTES;
-use crate::limits::flow::UPLOAD_BYTES_MIN;
+use crate::limits::UPLOAD_BYTES_MIN;
+use ringd_reactor::limits::RECEIVE_BYTES;
 
 fn with_memory(response_bytes_max: usize, request_bytes_max: usize) -> ConnectionOptions {
     ConnectionOptions {

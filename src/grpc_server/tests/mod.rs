@@ -2,14 +2,12 @@
 
 use super::{Call, ClientInfo, ConnectionOptions, Connections, HttpExchangeId, Net, RequestHandler};
 use crate::limits::NET_TICK;
-use crate::reactor::Doorbell;
-use crate::reactor::accept::{AcceptedConnection, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
-use crate::reactor::serve::{
-    DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, run_blocking, sleep, spawn,
-};
-use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
-use ringd_base::memory::{Class, Pool, PoolBounds};
+use ringd_memory::pool::{Class, Pool, PoolBounds};
+use ringd_reactor::Doorbell;
+use ringd_reactor::accept::{AcceptedConnection, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
+use ringd_reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, SocketStream, run_blocking, sleep, spawn};
+use ringd_reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use ringd_rpc::grpc::{self, Code, Request, Status};
 use ringd_rpc::http;
 use ringd_rpc::limits::HTTP_PREFACE_SECONDS;

@@ -1,7 +1,7 @@
 //! Responses that are produced on another thread.
 
 use super::*;
-use crate::reactor::mailbox;
+use ringd_reactor::mailbox;
 use std::cell::Cell;
 use std::rc::Rc;
 

@@ -3,12 +3,12 @@
 
 use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::fatal::PageFileLoadError;
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::options::Options;
-use ringd_base::io::disk::{Disk, DiskError};
+use crate::counters::LogCoreCounters;
+use crate::fatal::PageFileLoadError;
+use crate::mailbox::replies::Waiter;
+use crate::options::Options;
 use ringd_config::values::CompactionPace;
+use ringd_disk::disk::{Disk, DiskError};
 use ringd_flow::BackgroundBudget;
 use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use ringd_state_machine::mvcc::revision::Revision;

@@ -13,15 +13,15 @@
 
 use super::loader::ApplyPageLoader;
 use crate::consensus::node::Node;
+use crate::fatal::{FatalError, PageFileLoadError};
 use crate::limits::LOADER_AHEAD_RECORDS;
-use crate::log_core::fatal::{FatalError, PageFileLoadError};
 use crate::peer_protocol::messages::VersionQuery;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message};
-use ringd_base::injected_bug::is_injected;
-use ringd_base::io::crc::crc32c;
-use ringd_base::io::disk::Disk;
 use ringd_config::value_deltas::ValueDeltas;
+use ringd_disk::crc::crc32c;
+use ringd_disk::disk::Disk;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::delta::{DeltaEntry, is_delta_entry};
 use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};

@@ -4,15 +4,15 @@
 //! iteration, and one whose records are not in memory waits while everything else continues.
 
 use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
+use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
+use crate::fatal::FatalError;
 use crate::limits::LEASE_BYTES;
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use prost::Message;
 use raft::eraftpb::EntryType;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest, request_op::Request};
 use ringd_proto::ringdpb::StandbyChangeRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;

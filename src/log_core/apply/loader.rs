@@ -3,11 +3,11 @@
 //! The log core never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
 //! arrived.
 
+use crate::fatal::PageFileLoadError;
 use crate::limits::{APPLY_SLICE_BYTES, LOADER_AHEAD_RECORDS};
-use crate::log_core::fatal::PageFileLoadError;
 use bytes::{Bytes, BytesMut};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

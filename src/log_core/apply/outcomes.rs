@@ -1,7 +1,7 @@
 //! Outcomes of applied entries, held back until a published view of the store contains their writes.
 
-use crate::log_core::mailbox::messages::{MemberChangeError, Reply, RequestDropReason};
-use crate::log_core::mailbox::replies::{Replies, Waiter};
+use crate::mailbox::messages::{MemberChangeError, Reply, RequestDropReason};
+use crate::mailbox::replies::{Replies, Waiter};
 use ringd_state_machine::mvcc::readers::CompactionGuards;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::members::Member;

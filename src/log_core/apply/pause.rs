@@ -4,9 +4,9 @@
 //! entry pauses before it. That keeps the member alive and voting, whereas a kill would recur at each restart. An entry
 //! that adds no data waits only for a checkpoint that can succeed, since it may be what frees the disk or the index.
 
+use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::node::Node;
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::space::{self, LimitScope};
+use crate::space::{self, LimitScope};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use ringd_flow::WriteCost;

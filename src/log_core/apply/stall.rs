@@ -1,8 +1,8 @@
 //! Detects that writes wait while apply makes no progress, which impairs the member and in the end fails `/readyz`.
 
 use super::pause::ApplyPause;
+use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::replica::Replica;
-use crate::log_core::checkpoint::CheckpointScheduler;
 use ringd_state_machine::state::State;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! [`JoiningMember`]. A fact that every process reports belongs in `PresenceResponse`, which `KnownPeers::own_response`
 //! fills. A new field of [`BootstrapFlags`] holds back the bootstrap until all listed members report the same value.
 
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_state_machine::state::members::Member;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -14,8 +14,8 @@
 //! | `member/force-new-cluster-used` | the last startup had `--force-new-cluster`, so the flag is spent |
 
 use super::presence::MemberReport;
-use ringd_base::injected_bug::is_injected;
-use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_injected_bugs::is_injected;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

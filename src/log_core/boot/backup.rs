@@ -11,8 +11,8 @@ use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use raft::eraftpb::ConfState;
-use ringd_base::io::disk::{Disk, DiskError, Operation};
 use ringd_config::assembly::{InitialSnapshot, RestoredRevision};
+use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,

@@ -4,7 +4,7 @@
 //! opens the file first, finds no database, and exits. Without that file, etcd would replay or skip ringd's WAL and
 //! serve the result.
 
-use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_storage::limits::pages::PAGE_BYTES;
 use ringd_storage::pages::is_page_file;
 use ringd_storage::{bbolt, wal};
@@ -18,11 +18,11 @@ pub const OLD_PAGE_FILE: &str = "db.ringd";
 /// The first line of the guard file, which keeps etcd out while the page file has its old name.
 pub const GUARD_MARK: &str = "ringd data directory\n";
 /// The guard file's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
-pub(crate) const GUARD_BYTES: usize = 8192;
+pub const GUARD_BYTES: usize = 8192;
 
 /// The contents of `member/snap/db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DatabaseKind {
+pub enum DatabaseKind {
     Missing,
     /// ringd's page file, which may be corrupt.
     PageFile,
@@ -33,7 +33,7 @@ pub(crate) enum DatabaseKind {
 
 impl DatabaseKind {
     /// Inspects the directory `snap`, and changes nothing.
-    pub(crate) fn of<D: Disk>(disk: &mut D, snap: &Path) -> Result<DatabaseKind, DiskError> {
+    pub fn of<D: Disk>(disk: &mut D, snap: &Path) -> Result<DatabaseKind, DiskError> {
         let (start, length) = match read_start(disk, &snap.join(PAGE_FILE)) {
             Err(error) if matches!(error.source.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 return Ok(DatabaseKind::Missing);
@@ -70,7 +70,7 @@ pub fn has_files_of_ringd(names: &[String]) -> bool {
 
 /// Durably removes the page file's second name. This must precede the file's replacement, or else the next startup
 /// could take the previous file for one that an operator has put back.
-pub(in crate::log_core) fn unlink_old_name<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
+pub(crate) fn unlink_old_name<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
     let path = snap.join(OLD_PAGE_FILE);
     match disk.call(Operation::Remove { path }) {
         Err(error) if error.is_not_found() => Ok(()),

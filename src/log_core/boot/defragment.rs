@@ -2,8 +2,8 @@
 
 use super::BootError;
 use super::restore::restore;
-use crate::log_core::checkpoint::cut::record_ids;
-use ringd_base::io::disk::{Disk, Operation};
+use crate::checkpoint::cut::record_ids;
+use ringd_disk::disk::{Disk, Operation};
 use ringd_state_machine::state::lease::LessorConfig;
 use ringd_storage::limits::pages::DEFRAGMENT_ABORTS_MAX;
 use ringd_storage::pages::{CheckpointAbortReason, CheckpointInput, DefragmentationError, PageStore};

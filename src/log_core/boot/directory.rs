@@ -7,10 +7,10 @@ pub use super::database::PAGE_FILE;
 
 use super::database::{DatabaseKind, OLD_PAGE_FILE};
 use super::{BootError, BootOptions};
+use crate::checkpoint::log_warnings;
 use crate::consensus::replica::ReplicaError;
-use crate::log_core::checkpoint::log_warnings;
-use crate::log_core::repair::lost_term;
-use ringd_base::io::disk::{Disk, DiskError, Operation};
+use crate::repair::lost_term;
+use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 use ringd_storage::pages::PageStore;
 use ringd_storage::wal;
@@ -25,7 +25,7 @@ pub(crate) const SNAPSHOT_FILE: &str = "snapshot.received";
 /// The part of a native snapshot that has arrived. Startup keeps it, so that the transfer can resume.
 pub const PARTIAL_FILE: &str = "db.ringd.partial";
 /// The empty page file of a member that has started without its corrupt one.
-pub(in crate::log_core) const EMPTY_PAGE_FILE: &str = "db.ringd.empty";
+pub(crate) const EMPTY_PAGE_FILE: &str = "db.ringd.empty";
 /// The page file that a repair has set aside.
 pub const CORRUPT_FILE: &str = "db.ringd.corrupt";
 
@@ -35,7 +35,7 @@ pub fn snap_directory(data: &Path) -> PathBuf {
 }
 
 /// Fails if etcd's database is in the page file's place. It may have been copied there since the process started.
-pub(in crate::log_core) fn refuse_etcd_data<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
+pub(crate) fn refuse_etcd_data<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
     match DatabaseKind::of(disk, &snap)? {
         DatabaseKind::Etcd => Err(BootError::EtcdData {

@@ -1,13 +1,13 @@
 //! The errors of a startup.
 
 use crate::consensus::replica::ReplicaError;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::repair::phases::DISK_FAILING;
-use ringd_base::io::corruption::REMEDY;
-use ringd_base::io::disk::DiskError;
+use crate::fatal::FatalError;
+use crate::repair::phases::DISK_FAILING;
+use ringd_disk::disk::DiskError;
 use ringd_state_machine::state::RestoreError;
 use ringd_state_machine::state_table::MemberState;
 use ringd_storage::pages::FatalStoreError;
+use ringd_storage::remedy::REMEDY;
 use std::path::PathBuf;
 
 /// Why startup failed.

@@ -31,7 +31,7 @@ use super::space::headroom::reserve_growth;
 use crate::consensus::replica::{InitialMember, Replica};
 use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_state_machine::limits::standby::STANDBY_NUMBER_MAX;
 use ringd_state_machine::state::lease::LessorConfig;
 use ringd_state_machine::state::members::Member;
@@ -40,7 +40,7 @@ use ringd_state_machine::state_table::{ClusterRole, Operation};
 use ringd_storage::pages::PageStore;
 use std::time::{Duration, Instant};
 
-pub(crate) use super::checkpoint::conf_state::encode as encode_membership;
+pub use super::checkpoint::conf_state::encode as encode_membership;
 pub use crate::consensus::replica::AppliedState;
 pub use error::BootError;
 pub use options::BootOptions;

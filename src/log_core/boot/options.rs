@@ -1,8 +1,8 @@
 //! The parameters of a startup.
 
 use crate::consensus::replica::ReplicaOptions;
-use crate::log_core::options::Options;
-use crate::log_core::repair::RepairOptions;
+use crate::options::Options;
+use crate::repair::RepairOptions;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::lease::LessorConfig;
 use ringd_state_machine::state::members::Member;

@@ -5,9 +5,9 @@
 
 use super::BootError;
 use super::directory::{snap_directory, untracked_wal_lost, wal_lost};
+use crate::checkpoint::conf_state;
 use crate::consensus::replica::{Identity, ReplicaError};
-use crate::log_core::checkpoint::conf_state;
-use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_disk::disk::{Disk, OpenMode, Operation};
 use ringd_storage::limits::pages::PAGE_BYTES;
 use ringd_storage::pages::raw::RawCommit;
 use ringd_storage::wal::{self, IncompleteWalError, NewestSegmentFile};
@@ -41,7 +41,7 @@ pub fn refuse_missing_wal<D: Disk>(disk: &mut D, data: &Path, pages: &Path, wal:
 }
 
 /// Whether a WAL that does not fit the page file is known to be this member's, and so to have lost segments.
-pub(in crate::log_core) fn is_own_wal<D: Disk>(disk: &mut D, data: &Path, pages: &Path, wal: &Path) -> bool {
+pub(crate) fn is_own_wal<D: Disk>(disk: &mut D, data: &Path, pages: &Path, wal: &Path) -> bool {
     owners(disk, pages, wal).map_or(is_default(data, wal), |(owner, found)| owner == found)
 }
 

@@ -1,9 +1,9 @@
 //! Reads from a checkpoint where the WAL must continue.
 
 use super::BootError;
+use crate::checkpoint::conf_state;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::AppliedState;
-use crate::log_core::checkpoint::conf_state;
 use ringd_storage::pages::Root;
 use std::path::Path;
 

@@ -6,7 +6,7 @@
 
 use super::BootError;
 use crate::limits::RESTORE_SLICE;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_state_machine::mvcc::index::{self, IndexRebuildBatch};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

@@ -3,10 +3,10 @@
 use super::CheckpointScheduler;
 use crate::budget::MemoryBudget;
 use crate::limits::PIN_BYTES_MAX;
-use crate::log_core::memory::MemoryLimits;
-use crate::log_core::options::Options;
-use crate::log_core::storage::caches::CacheSizes;
-use ringd_base::memory::Class;
+use crate::memory::MemoryLimits;
+use crate::options::Options;
+use crate::storage::caches::CacheSizes;
+use ringd_memory::pool::Class;
 
 /// The scheduler's current limits, in bytes.
 pub(super) struct Bounds {

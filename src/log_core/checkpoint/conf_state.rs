@@ -46,7 +46,7 @@ fn membership(bytes: &[u8]) -> Result<StoredMembership, serde_json::Error> {
 }
 
 /// Encodes `conf_state` with `identity` as the owner.
-pub(crate) fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
+pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
     let membership = StoredMembership {
         voters: conf_state.voters.clone(),
         learners: conf_state.learners.clone(),

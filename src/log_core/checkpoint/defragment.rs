@@ -8,7 +8,7 @@ use super::schedule::voter_rank;
 use super::{CheckpointEvent, CheckpointFacts, CheckpointScheduler, StorageSpaceShortage};
 use crate::consensus::node::Node;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use ringd_state_machine::state::State;
 use ringd_storage::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress};
 use std::time::Duration;

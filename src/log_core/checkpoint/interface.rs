@@ -1,7 +1,7 @@
 //! The facts that the scheduler gets from the rest of the log core, and the events that it reports.
 
-use crate::log_core::mailbox::replies::Waiter;
-use ringd_base::io::disk::DiskError;
+use crate::mailbox::replies::Waiter;
+use ringd_disk::disk::DiskError;
 use ringd_storage::pages::{DefragmentationError, Root};
 use std::time::Duration;
 

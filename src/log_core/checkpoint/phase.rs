@@ -1,6 +1,6 @@
 //! The scheduler's phases, each with the data that exists only while it lasts.
 
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use bytes::Bytes;
 use ringd_state_machine::state::CheckpointChanges;
 use ringd_storage::wal::AppendDurabilityTicket;

@@ -5,9 +5,9 @@ use super::{CheckpointScheduler, conf_state};
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
+use crate::fatal::FatalError;
 use crate::limits::WINDOW_BYTES_MIN;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::storage::views::ViewPublisher;
+use crate::storage::views::ViewPublisher;
 use ringd_state_machine::state::State;
 use std::time::Duration;
 

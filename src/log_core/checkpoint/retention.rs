@@ -23,7 +23,7 @@ use crate::consensus::replica::Replica;
 use crate::consensus::storage::RetainedEntries;
 use crate::limits::pages::{RETAINED_BYTES_MIN, RETAINED_SPARE_BYTES_MAX};
 use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
-use crate::log_core::space::disk_limits::DiskLimits;
+use crate::space::disk_limits::DiskLimits;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::phase::{Cut, MetaWrite, Phase, Preparation};
 use super::spread::DeletionProgress;
 use super::usage::tombstone_bytes;
 use crate::consensus::replica::Replica;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_flow::BackgroundBudget;
 use ringd_state_machine::state::State;
 use ringd_storage::pages::{CheckpointAbortReason, CheckpointProgress, DurableCheckpoint, FatalStoreError, PageStore};

@@ -10,7 +10,7 @@ use super::spread::DeletionSpread;
 use super::{CheckpointFacts, CheckpointScheduler, StorageSpaceShortage};
 use crate::consensus::node::Node;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use ringd_flow::BackgroundBudget;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::State;

@@ -6,9 +6,9 @@ use super::position::EntryIndexAndTerm;
 use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
-use ringd_base::bounded;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_storage::wal;
+use ringd_wire_format::bounded;
 use std::path::Path;
 
 /// The voters before any entry is applied: those added by the log's leading entries of term 1.
@@ -163,7 +163,7 @@ pub(crate) fn create_from_backup<D: Disk>(
 }
 
 /// Whether a WAL that was recovered from a snapshot's last entry on has that entry, and later ones that remain valid.
-pub(crate) fn continues(recovered: &wal::RecoveredWal, snapshot: EntryIndexAndTerm) -> bool {
+pub fn continues(recovered: &wal::RecoveredWal, snapshot: EntryIndexAndTerm) -> bool {
     recovered.entries_after == snapshot.index
         && recovered.term_after == Some(snapshot.term)
         && !recovered.entries.is_empty()

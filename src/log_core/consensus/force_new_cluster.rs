@@ -12,9 +12,9 @@ use super::start::{AppliedState, ReplicaError, make_durable};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
-use ringd_base::bounded;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_storage::wal::{self, RecoveredWal};
+use ringd_wire_format::bounded;
 use std::collections::BTreeSet;
 
 /// Makes this member the only member. The change is durable on return.

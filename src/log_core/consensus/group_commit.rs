@@ -1,6 +1,6 @@
 //! Histograms of the WAL's group commits: fsync latency and batch size.
 
-use ringd_base::metrics::{Histogram, exponential};
+use ringd_metrics::{Histogram, exponential};
 use ringd_storage::wal::PersistedBatch;
 use std::time::Duration;
 

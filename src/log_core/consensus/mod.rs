@@ -15,7 +15,7 @@
 //! Peers' messages must have passed `peer_protocol::validate` (rule 22). The tests are in `node::tests`, at the ends of
 //! the files, and in `log_core::core::tests::cluster`.
 
-pub(crate) mod bootstrap;
+pub mod bootstrap;
 pub mod convert;
 mod force_new_cluster;
 pub(crate) mod group_commit;

@@ -3,7 +3,7 @@
 use super::convert::from_wal;
 use super::node::Node;
 use raft::eraftpb::Entry;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome};
 use ringd_storage::wal;
 
 /// Reads entries from the WAL for lagging followers, one index range at a time.

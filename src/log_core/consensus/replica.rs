@@ -17,7 +17,7 @@ use super::position::EntryIndexAndTerm;
 use super::read_back::WalReader;
 use super::storage::RetainedEntries;
 use raft::eraftpb::{ConfState, HardState};
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome};
 use ringd_storage::wal;
 use std::collections::VecDeque;
 use std::path::Path;
@@ -346,8 +346,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use raft::eraftpb::EntryType;
-    use ringd_base::io::faulty::FaultyDisk;
-    use ringd_base::io::memory::MemoryDisk;
+    use ringd_disk::faulty::FaultyDisk;
+    use ringd_disk::memory::MemoryDisk;
 
     const IDENTITY: Identity = Identity {
         cluster_id: 0xc,
@@ -427,7 +427,7 @@ mod tests {
     }
 
     fn make_directories(disk: &mut impl Disk) {
-        use ringd_base::io::disk::Operation::{CreateDirectory, SyncDirectory};
+        use ringd_disk::disk::Operation::{CreateDirectory, SyncDirectory};
         for (parent, path) in [("/", "/data"), ("/data", "/data/member")] {
             disk.call(CreateDirectory { path: path.into() }).unwrap();
             disk.call(SyncDirectory { path: parent.into() }).unwrap();

@@ -3,8 +3,8 @@
 use super::position::EntryIndexAndTerm;
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
-use ringd_base::io::corruption::WAL_REMEDY;
-use ringd_base::io::disk::{Disk, DiskError};
+use ringd_disk::disk::{Disk, DiskError};
+use ringd_storage::remedy::WAL_REMEDY;
 use ringd_storage::wal;
 use std::time::Duration;
 

@@ -4,18 +4,18 @@
 //! that entry, however many more are committed.
 
 use super::{FatalError, LogCore};
+use crate::apply::entry::DecodedEntry;
+use crate::apply::pause::ApplyPause;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::fatal::PageFileLoadError;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_BATCH_WORK, APPLY_SLICE_BYTES};
-use crate::log_core::apply::entry::DecodedEntry;
-use crate::log_core::apply::pause::ApplyPause;
-use crate::log_core::fatal::PageFileLoadError;
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::membership::changes::count_promotion;
-use crate::log_core::storage::CommittedEntry;
+use crate::mailbox::messages::RequestDropReason;
+use crate::mailbox::replies::Waiter;
+use crate::membership::changes::count_promotion;
+use crate::storage::CommittedEntry;
 use raft::eraftpb::{Entry, EntryType};
-use ringd_base::io::corruption::Damage;
-use ringd_base::io::disk::Disk;
+use ringd_disk::damage::Damage;
+use ringd_disk::disk::Disk;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::version;
 use ringd_state_machine::state_table::Operation;

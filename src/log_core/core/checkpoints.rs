@@ -1,7 +1,7 @@
 //! The log core's interface to its checkpoints, for the thread that drives it and for startup.
 
 use super::{FatalError, LogCore};
-use crate::log_core::checkpoint::{CheckpointJob, CheckpointJobResult, CheckpointPace};
+use crate::checkpoint::{CheckpointJob, CheckpointJobResult, CheckpointPace};
 use ringd_storage::pages::{FileFormatMigration, PageStore};
 
 impl LogCore {
@@ -25,7 +25,7 @@ impl LogCore {
     }
 
     /// Makes checkpoints compress the values that startup found in the uncompressed format 1.
-    pub(in crate::log_core) fn begin_migration(&mut self, migration: FileFormatMigration) {
+    pub(crate) fn begin_migration(&mut self, migration: FileFormatMigration) {
         self.storage.checkpoints_mut().begin_migration(migration);
     }
 

@@ -1,11 +1,11 @@
 //! The methods by which startup, the log thread and the simulation reach a part of one of the groups.
 
 use super::LogCore;
-use crate::log_core::apply::pause::ApplyPause;
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::log_core::membership::attributes::MemberAttributes;
-use crate::log_core::membership::autopilot::Autopilot;
-use crate::log_core::repair::self_repair::SelfRepair;
+use crate::apply::pause::ApplyPause;
+use crate::mailbox::raft_status::SharedRaftStatus;
+use crate::membership::attributes::MemberAttributes;
+use crate::membership::autopilot::Autopilot;
+use crate::repair::self_repair::SelfRepair;
 use ringd_flow::BackgroundBudget;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::features::ClusterFeature;
@@ -54,7 +54,7 @@ impl LogCore {
     }
 
     /// Publishes this member's attributes to the cluster as soon as there is a leader.
-    pub(in crate::log_core) fn publish_attributes(&mut self, attributes: MemberAttributes) {
+    pub(crate) fn publish_attributes(&mut self, attributes: MemberAttributes) {
         self.requests.publish_attributes(attributes);
     }
 
@@ -80,7 +80,7 @@ impl LogCore {
 
     /// Starts a member that is not the sole voter by publishing its local state. `initial_tick_advance` shortens the
     /// first election timeout once two peers are connected.
-    pub(in crate::log_core) fn start_multi_voter(&mut self, initial_tick_advance: usize) {
+    pub(crate) fn start_multi_voter(&mut self, initial_tick_advance: usize) {
         self.membership.set_initial_tick_advance(initial_tick_advance);
         self.storage.publish(&mut self.cx);
         self.health.find_unconfirmed_users(&self.cx);
@@ -108,7 +108,7 @@ impl LogCore {
     }
 
     /// The planner of repairs, to which startup gives its allowance and a lost state.
-    pub(in crate::log_core) fn repair(&mut self) -> &mut SelfRepair {
+    pub(crate) fn repair(&mut self) -> &mut SelfRepair {
         self.health.repair_mut().self_repair_mut()
     }
 
@@ -118,19 +118,19 @@ impl LogCore {
     }
 
     /// Whether no entry is partly applied.
-    pub(in crate::log_core) fn is_apply_idle(&self) -> bool {
+    pub(crate) fn is_apply_idle(&self) -> bool {
         self.storage.is_apply_idle()
     }
 
     /// Whether apply waits for something that startup cannot bring about: memory or disk space.
-    pub(in crate::log_core) fn lacks_memory_to_apply(&self) -> bool {
+    pub(crate) fn lacks_memory_to_apply(&self) -> bool {
         self.storage
             .pause()
             .is_some_and(|pause| pause != ApplyPause::Checkpoint)
     }
 
     /// The entry for which apply waits for a peer's value, if any.
-    pub(in crate::log_core) fn awaited_entry(&self) -> Option<u64> {
+    pub(crate) fn awaited_entry(&self) -> Option<u64> {
         self.health.repair().awaited_entry()
     }
 }

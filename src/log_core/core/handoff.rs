@@ -4,10 +4,10 @@
 //! counters. Clients and peers see only a pause.
 
 use super::{Health, LogCore, Membership, Requests};
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::replies::Replies;
-use crate::log_core::snapshots::install::FollowedLeader;
-use crate::log_core::storage::StorageHandoff;
+use crate::counters::LogCoreCounters;
+use crate::mailbox::replies::Replies;
+use crate::snapshots::install::FollowedLeader;
+use crate::storage::StorageHandoff;
 use ringd_state_machine::auth::Permissions;
 use std::sync::Arc;
 

@@ -1,15 +1,15 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the groups.
 
 use super::LogCore;
-use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::membership::attributes;
-use crate::log_core::replication::progress_hints::HintEndpoint;
-use crate::log_core::requests::proposals::ClientProposal;
-use crate::log_core::requests::read_index::ReadWaiter;
-use crate::log_core::space;
+use crate::mailbox::messages::{Reply, Request, RequestDropReason};
+use crate::mailbox::replies::Waiter;
+use crate::membership::attributes;
 use crate::peer_protocol::hashes::Difference;
 use crate::peer_protocol::messages::{TransportCommand, TransportEvent};
+use crate::replication::progress_hints::HintEndpoint;
+use crate::requests::proposals::ClientProposal;
+use crate::requests::read_index::ReadWaiter;
+use crate::space;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::{MemberState, Operation};
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::LogCore;
 use crate::budget::MemoryBudget;
-use crate::log_core::memory::MemoryUse;
-use ringd_base::memory::Pool;
+use crate::memory::MemoryUse;
+use ringd_memory::pool::Pool;
 
 impl LogCore {
     /// Gives the index the limit of releases up to 0.3.0, so that what fitted then still fits. Call it at startup,

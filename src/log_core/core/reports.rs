@@ -2,11 +2,11 @@
 
 use super::LogCore;
 use crate::assembly::presence::MemberReport;
+use crate::counters::LogCoreCounters;
 use crate::limits::QUOTA_METRICS_PREFIXES_MAX;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::messages::{QuotaQuery, QuotaReport, StandbyReport, Status};
-use crate::log_core::mailbox::scrub::ScrubTargets;
-use crate::log_core::space;
+use crate::mailbox::messages::{QuotaQuery, QuotaReport, StandbyReport, Status};
+use crate::mailbox::scrub::ScrubTargets;
+use crate::space;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::ringdpb::QuotaStatus;
 use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};

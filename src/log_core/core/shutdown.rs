@@ -4,8 +4,8 @@
 //! committed and writes a final checkpoint.
 
 use super::LogCore;
-use crate::log_core::health::ShutdownStage;
-use crate::log_core::mailbox::messages::RequestDropReason;
+use crate::health::ShutdownStage;
+use crate::mailbox::messages::RequestDropReason;
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 

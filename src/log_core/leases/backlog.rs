@@ -5,7 +5,7 @@
 
 use crate::consensus::node::Node;
 use crate::limits::{CONDITION_SCAN_BYTES_MAX, CONDITION_SCAN_ENTRIES_MAX};
-use crate::log_core::requests::conditions::{is_administrative, request_of};
+use crate::requests::conditions::{is_administrative, request_of};
 use raft::eraftpb::{Entry, EntryType};
 use ringd_proto::delta::is_delta_entry;
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 
 use super::{Leases, checkpoints};
 use crate::consensus::node::Node;
+use crate::counters::LogCoreCounters;
 use crate::limits::LEASE_CHECKPOINTS_PER_ITERATION;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::requests::proposals::Proposals;
-use crate::log_core::requests::read_index::ReadIndexRounds;
+use crate::requests::proposals::Proposals;
+use crate::requests::read_index::ReadIndexRounds;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::State;

@@ -9,7 +9,7 @@
 //! client that renews after a third of the shortest TTL has twice as much to spare.
 
 use crate::consensus::node::{Node, quorum};
-use crate::log_core::options::Options;
+use crate::options::Options;
 use ringd_state_machine::state::lease::Lessor;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 //! with the state, so equal requests share one result.
 
 use super::Leases;
-use crate::log_core::mailbox::leases::LeaseCheck;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::replies::{Replies, Waiter};
+use crate::mailbox::leases::LeaseCheck;
+use crate::mailbox::messages::Reply;
+use crate::mailbox::replies::{Replies, Waiter};
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::lease::Lessor;
 use std::collections::BTreeMap;

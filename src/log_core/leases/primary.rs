@@ -1,7 +1,7 @@
 //! Makes the lessor follow the leadership: only the lessor of an established leader, the *primary*, keeps expiries.
 
 use crate::consensus::node::Node;
-use crate::log_core::replication::leadership::Leadership;
+use crate::replication::leadership::Leadership;
 use ringd_state_machine::state::State;
 use std::time::Duration;
 

@@ -2,14 +2,14 @@
 
 use super::hold::RenewalObstacles;
 use super::{LeaseContext, Leases, checkpoints};
+use crate::counters::LogCoreCounters;
 use crate::limits::LEASE_ANSWER_KEY_BYTES;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::replication::leadership::Leadership;
-use crate::log_core::requests::proposals::Proposals;
-use crate::log_core::requests::read_index::{ReadIndexRounds, ReadWaiter};
+use crate::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use crate::mailbox::messages::Reply;
+use crate::mailbox::replies::Waiter;
+use crate::replication::leadership::Leadership;
+use crate::requests::proposals::Proposals;
+use crate::requests::read_index::{ReadIndexRounds, ReadWaiter};
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::lease::{LeaseRenewalResult, Lessor};
 use ringd_state_machine::state_table::Operation;

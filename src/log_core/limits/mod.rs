@@ -1,7 +1,6 @@
 //! The bounds of raft, the log core and the memory budget.
 
 pub mod assembly;
-pub mod conversion;
 pub mod pages;
 pub mod repair;
 pub mod snapshots;
@@ -26,8 +25,6 @@ pub const LEADER_CHANGES_WINDOW: Duration = Duration::from_secs(15 * 60);
 /// The most prefixes that have series in `/metrics`, apart from the fullest of each quota.
 pub(crate) const QUOTA_METRICS_PREFIXES_MAX: usize = 100;
 
-/// The most bytes of changes in one of a replicator's batches, unless `--max-request-bytes` allows less.
-pub const STANDBY_BATCH_BYTES: usize = 1 << 20;
 /// A member of a standby cluster proposes puts until its index takes this percentage of its share of the memory budget.
 /// It is above 100 because a source with the same budget exceeds that share by the writes that were in flight.
 pub(crate) const STANDBY_INDEX_REFUSAL_PERCENT: usize = 112;

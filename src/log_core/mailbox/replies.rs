@@ -13,7 +13,7 @@ pub(crate) struct Waiter {
 
 /// Replies in the order in which they were produced.
 #[derive(Default)]
-pub(in crate::log_core) struct Replies {
+pub(crate) struct Replies {
     waiting: Vec<(usize, Reply)>,
     /// How many of the waiting replies `unseen` has returned.
     seen: usize,

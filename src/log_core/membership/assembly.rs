@@ -2,10 +2,10 @@
 
 use super::Membership;
 use crate::assembly::presence::{Applicant, MemberReport};
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::replies::Waiter;
+use crate::context::LogContext;
+use crate::health::Health;
+use crate::mailbox::messages::Reply;
+use crate::mailbox::replies::Waiter;
 use ringd_state_machine::state_table::MemberState;
 use std::time::Duration;
 

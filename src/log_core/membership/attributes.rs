@@ -5,8 +5,8 @@
 
 use super::initial_root;
 use crate::consensus::node::Node;
-use crate::log_core::options::Options;
-use crate::log_core::requests::proposals::Proposals;
+use crate::options::Options;
+use crate::requests::proposals::Proposals;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use ringd_state_machine::state::State;

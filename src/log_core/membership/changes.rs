@@ -3,15 +3,15 @@
 
 use super::conf_change::{self, AppliedConfChange, InvalidConfChange};
 use crate::consensus::node::{Node, quorum};
+use crate::counters::LogCoreCounters;
 use crate::limits::MEMBERS_MAX;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
-use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::log_core::options::Options;
-use crate::log_core::replication::connectivity::ConnectedPeers;
-use crate::log_core::requests::conditions::ConditionChecker;
-use crate::log_core::requests::proposals::{Proposal, Proposals};
-use crate::log_core::requests::withdrawals::Withdrawals;
+use crate::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
+use crate::mailbox::replies::{Replies, Waiter};
+use crate::options::Options;
+use crate::replication::connectivity::ConnectedPeers;
+use crate::requests::conditions::ConditionChecker;
+use crate::requests::proposals::{Proposal, Proposals};
+use crate::requests::withdrawals::Withdrawals;
 use prost::Message as _;
 use raft::eraftpb::Entry;
 use ringd_state_machine::state::members::{Member, Members};

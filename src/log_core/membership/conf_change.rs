@@ -6,12 +6,12 @@
 
 use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::mailbox::messages::{MemberChange, MemberChangeError};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
-use ringd_base::bounded;
 use ringd_state_machine::state::features::FeatureSet;
 use ringd_state_machine::state::members::{Member, Members};
+use ringd_wire_format::bounded;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

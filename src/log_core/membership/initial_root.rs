@@ -3,7 +3,7 @@
 //! Every member may propose the entries: repeating them is harmless, and apply refuses them once one set is complete.
 //! They carry no user, so they can do only what any client of an open cluster can.
 
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     InternalRaftRequest,

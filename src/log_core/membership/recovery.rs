@@ -8,8 +8,8 @@
 //! Nothing in a backup tells how far its cluster, or an earlier restore of it, has got since. So the new revision is
 //! the Unix time in microseconds, which no cluster overtakes with less than a million revisions a second.
 
-use crate::log_core::options::Options;
-use crate::log_core::requests::proposals::Proposals;
+use crate::options::Options;
+use crate::requests::proposals::Proposals;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ringd_proto::ringdpb::StandbyChangeRequest;
 use ringd_proto::ringdpb::standby_change_request::Action;

@@ -1,8 +1,8 @@
 //! Decides when a member that was removed from its cluster exits.
 
 use crate::consensus::node::quorum;
+use crate::fatal::FatalError;
 use crate::limits::REMOVED_MEMBER_LINGER_MAX;
-use crate::log_core::fatal::FatalError;
 use ringd_state_machine::state::members::Members;
 use std::collections::BTreeSet;
 use std::time::Duration;

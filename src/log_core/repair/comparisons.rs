@@ -2,15 +2,15 @@
 //! snapshots back until those are known, and gets a peer's value for a delta entry that does not fit this member's.
 
 use super::Repairer;
+use crate::apply::deltas::DeltaExpansion;
+use crate::context::LogContext;
+use crate::fatal::PageFileLoadError;
 use crate::limits::repair::HASHED_SNAPSHOT_BYTES_MAX;
-use crate::log_core::apply::deltas::DeltaExpansion;
-use crate::log_core::context::LogContext;
-use crate::log_core::fatal::PageFileLoadError;
-use crate::log_core::repair::divergence::Divergence;
-use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::peer_protocol::hashes::{Difference, MemberHashes};
 use crate::peer_protocol::messages::{HashRequest, TransportCommand, VersionQuery, VersionReply};
-use ringd_base::io::corruption::Damage;
+use crate::repair::divergence::Divergence;
+use crate::replication::connectivity::ConnectedPeers;
+use ringd_disk::damage::Damage;
 use std::time::Duration;
 
 impl Repairer {

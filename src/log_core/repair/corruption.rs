@@ -1,9 +1,9 @@
 //! Turns a corrupt page file into this member's CORRUPT alarm, whichever reader has found it.
 
+use crate::fatal::FatalError;
 use crate::limits::CORRUPT_ALARM_RETRY_ELECTIONS;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::options::Options;
-use crate::log_core::space;
+use crate::options::Options;
+use crate::space;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use ringd_state_machine::state::alarm::Alarms;
 use std::time::Duration;

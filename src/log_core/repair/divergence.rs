@@ -6,7 +6,7 @@
 
 use crate::consensus::node::quorum;
 use crate::peer_protocol::hashes::{Difference, MemberHashes};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -24,7 +24,7 @@
 //! one of those every tick, whatever is forged in its name.
 
 use crate::consensus::node::Node;
-use crate::log_core::fatal::RaftLogLossError;
+use crate::fatal::RaftLogLossError;
 use crate::peer_protocol::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The empty file whose name records that a member has lost entries, and their highest possible term (safety rule 41).
 
 use crate::consensus::node::Node;
-use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
 use std::path::Path;
 
 pub const PREFIX: &str = "lost-term-";
@@ -31,12 +31,7 @@ fn remove<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
 }
 
 /// Keeps `node` out of elections while it lacks the entries, and removes the record once it has them again.
-pub(in crate::log_core) fn apply<D: Disk>(
-    disk: &mut D,
-    snap: &Path,
-    term: u64,
-    node: &mut Node,
-) -> Result<(), DiskError> {
+pub(crate) fn apply<D: Disk>(disk: &mut D, snap: &Path, term: u64, node: &mut Node) -> Result<(), DiskError> {
     node.set_lost_term(Some(term));
     if node.lost_term().is_none() {
         return remove(disk, snap);

@@ -118,8 +118,8 @@ use crate::peer_protocol::messages::{RepairFailure, RepairRequest, TransportComm
 use bytes::Bytes;
 use corruption::CorruptionAlarm;
 use divergence::Divergence;
-use ringd_base::io::corruption::Damage;
-use ringd_base::io::disk::DiskError;
+use ringd_disk::damage::Damage;
+use ringd_disk::disk::DiskError;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 use self_repair::{RepairAction, RepairFacts, SelfRepair};

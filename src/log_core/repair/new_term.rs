@@ -5,7 +5,7 @@
 //! fails a message of a higher term, which makes the leader step down.
 
 use crate::consensus::node::Node;
-use crate::log_core::replication::connectivity::ConnectedPeers;
+use crate::replication::connectivity::ConnectedPeers;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 

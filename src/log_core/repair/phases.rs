@@ -1,8 +1,8 @@
 //! The phases in which a member replaces its corrupt page file by a peer's, and the legal steps between them.
 
+use crate::fatal::FatalError;
 use crate::limits::repair::RETRY_ELECTIONS_MAX;
-use crate::log_core::fatal::FatalError;
-use ringd_base::io::corruption::Damage;
+use ringd_disk::damage::Damage;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
 //! Replaces parts of this member's files from its memory: corrupt WAL segments, meta pages and free lists, and the only
 //! WAL segment on a full disk. Each rewrite takes checkpoints until both meta pages are new enough (safety rule 6).
 
+use crate::checkpoint::{CheckpointScheduler, conf_state};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{Replica, snapshot_record};
-use crate::log_core::checkpoint::{CheckpointScheduler, conf_state};
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::scrub::RewritableCorruption;
-use ringd_base::injected_bug::is_injected;
-use ringd_base::io::disk::Disk;
+use crate::counters::LogCoreCounters;
+use crate::mailbox::scrub::RewritableCorruption;
+use ringd_disk::disk::Disk;
+use ringd_injected_bugs::is_injected;
 use ringd_storage::pages::PageStore;
 use ringd_storage::wal::{self, AppendDurabilityTicket, RetirementProgress};
 use std::time::Duration;

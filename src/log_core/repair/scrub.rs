@@ -7,8 +7,8 @@
 //! scrubbers in turn, and no other file of the data directory is verified. `LogCore::scrub_targets` says what the files
 //! must contain. `api::repair::scrub` is the caller, and takes every path other than the page file for a WAL segment.
 
-use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
-use ringd_base::io::disk::DiskError;
+use crate::mailbox::scrub::{RewritableCorruption, ScrubTargets};
+use ringd_disk::disk::DiskError;
 use ringd_storage::pages::{Corrupt, PageScrubStep, PageScrubber};
 use ringd_storage::wal::{self, WalScrubStep, WalScrubber};
 use std::ops::Range;

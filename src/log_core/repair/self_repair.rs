@@ -2,15 +2,15 @@
 
 use super::new_term::NewTermRequests;
 use crate::consensus::node::{Node, has_quorum_without};
+use crate::fatal::{FatalError, RaftLogLossError, RepairRestart};
 use crate::limits::repair::{LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL};
-use crate::log_core::fatal::{FatalError, RaftLogLossError, RepairRestart};
-use crate::log_core::repair::phases::{DISK_FAILING, Repair, RepairAllowance, RepairPhase};
-use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::peer_protocol::messages::RepairFailure;
+use crate::repair::phases::{DISK_FAILING, Repair, RepairAllowance, RepairPhase};
+use crate::replication::connectivity::ConnectedPeers;
 use raft::eraftpb::{Message, MessageType};
-use ringd_base::injected_bug::is_injected;
-use ringd_base::io::corruption::Damage;
-use ringd_base::io::disk::DiskError;
+use ringd_disk::damage::Damage;
+use ringd_disk::disk::DiskError;
+use ringd_injected_bugs::is_injected;
 use ringd_state_machine::state::members::Members;
 use ringd_state_machine::state_table::{MemberState, MemberStates, Operation};
 use std::time::Duration;

@@ -3,13 +3,13 @@
 //! anything.
 
 use super::{LostState, lost_term};
+use crate::boot::database::{DatabaseKind, has_files_of_ringd, unlink_old_name};
+use crate::boot::directory::{CORRUPT_FILE, INSTALLING_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
+use crate::boot::{BootError, BootOptions, applied, pairing};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaError;
-use crate::log_core::boot::database::{DatabaseKind, has_files_of_ringd, unlink_old_name};
-use crate::log_core::boot::directory::{CORRUPT_FILE, INSTALLING_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
-use crate::log_core::boot::{BootError, BootOptions, applied, pairing};
-use crate::log_core::fatal::{FatalError, PageFileLoadError, RepairRestart};
-use ringd_base::io::disk::{Disk, DiskError, Operation};
+use crate::fatal::{FatalError, PageFileLoadError, RepairRestart};
+use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_storage::pages::{FatalStoreError, PageStore};
 use ringd_storage::wal::{self, IncompleteWalError, StoredTerm};
 use std::fmt;
@@ -258,7 +258,7 @@ fn empty_page_file<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), Boot
 }
 
 /// Keeps the corrupt page file for the operator, in place of an earlier one.
-pub(in crate::log_core) fn set_page_file_aside<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
+pub(crate) fn set_page_file_aside<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
     if matches!(
         DatabaseKind::of(disk, snap)?,
         DatabaseKind::Missing | DatabaseKind::Guard

@@ -4,11 +4,11 @@
 //! lags drops further entries as backpressure, but still handles heartbeats and votes (safety rule 19).
 
 use crate::consensus::node::Node;
-use crate::log_core::fatal::RaftLogLossError;
-use crate::log_core::membership::conf_change;
-use crate::log_core::repair::log_loss::LogLossDetector;
-use crate::log_core::requests::bound_proposals::{self, BoundProposalFilter};
+use crate::fatal::RaftLogLossError;
+use crate::membership::conf_change;
 use crate::peer_protocol::validate::{self, InvalidMessage, RaftState};
+use crate::repair::log_loss::LogLossDetector;
+use crate::requests::bound_proposals::{self, BoundProposalFilter};
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use ringd_proto::delta::is_delta_entry;

@@ -1,6 +1,6 @@
 //! Finds the cause and the duration of each change of leader, as this member saw them.
 
-use crate::log_core::counters::LeaderChangeCause;
+use crate::counters::LeaderChangeCause;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 

@@ -19,14 +19,14 @@ use super::follower_latency::FollowerLatency;
 use super::leader_change::LeaderChangeEvidence;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
+use crate::counters::LogCoreCounters;
 use crate::limits::{CORRUPT_ALARM_RETRY_ELECTIONS, HANDOVER_SYNC_ELECTIONS_MAX};
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::log_core::options::Options;
-use ringd_base::injected_bug::is_injected;
+use crate::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
+use crate::mailbox::raft_status::SharedRaftStatus;
+use crate::mailbox::replies::{Replies, Waiter};
+use crate::options::Options;
 use ringd_config::membership::LearnerRole;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::alarm::Alarms;
 use ringd_state_machine::state::members::Members;
@@ -70,7 +70,7 @@ pub(crate) struct Leadership {
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
     since: Duration,
-    pub(in crate::log_core) evidence: LeaderChangeEvidence,
+    pub(crate) evidence: LeaderChangeEvidence,
     /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
     transfer: Option<LeadershipTransfer>,

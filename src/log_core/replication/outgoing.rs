@@ -1,8 +1,8 @@
 //! Queues commands for the peer transport: raft messages, snapshots and member updates.
 
+use crate::checkpoint::conf_state;
 use crate::consensus::node::Node;
-use crate::log_core::checkpoint::conf_state;
-use crate::log_core::counters::LogCoreCounters;
+use crate::counters::LogCoreCounters;
 use crate::peer_protocol::messages::{CheckpointReport, SnapshotInstallDecision, SnapshotRefusal, TransportCommand};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use ringd_state_machine::mvcc::removed::RemovedRecords;

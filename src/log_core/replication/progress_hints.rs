@@ -7,8 +7,8 @@
 //! lags keeps a hint until it has applied the revision.
 
 use super::outgoing::PeerTransportCommands;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::replies::Replies;
+use crate::mailbox::messages::Reply;
+use crate::mailbox::replies::Replies;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) struct ProgressHintRelay {
 
 impl ProgressHintRelay {
     /// Handles a message from a serve core or a peer. `peers` are the IDs of the other members.
-    pub(in crate::log_core) fn relay(
+    pub(crate) fn relay(
         &mut self,
         from: HintEndpoint,
         message: ProgressHintMessage,

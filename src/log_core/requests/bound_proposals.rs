@@ -12,7 +12,7 @@ use crate::consensus::node::Node;
 use crate::limits::{BOUND_PROPOSAL_GAPS_MAX, BOUND_PROPOSAL_SENDERS_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Builds the message that forwards `entries` to the current leader. `process` differs with every startup.

@@ -18,7 +18,7 @@ use crate::limits::{CONDITION_SCAN_BYTES_MAX, CONDITION_SCAN_ENTRIES_MAX};
 use crate::peer_protocol::wire::ConfChange;
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ringd_state_machine::auth;

@@ -8,7 +8,7 @@
 
 use raft::StateRole;
 use raft::eraftpb::MessageType;
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::time::Duration;
 
 /// A member in contact with a quorum expects an election to begin within this many election timeouts, and to end within

@@ -8,7 +8,7 @@
 //! Without a stream a probe can overtake a proposal. The leader then ignores the copy, and the pauses between copies
 //! double.
 
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::time::Duration;
 
 /// The last transmission of a bound proposal.

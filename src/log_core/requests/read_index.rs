@@ -14,14 +14,14 @@
 
 use super::read_pacer::ReadPacer;
 use crate::consensus::node::{Node, ReadIndex};
+use crate::counters::LogCoreCounters;
 use crate::limits::READ_ROUNDS_MAX;
-use crate::log_core::counters::LogCoreCounters;
-use crate::log_core::mailbox::leases::LeaseOperation;
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::log_core::options::Options;
+use crate::mailbox::leases::LeaseOperation;
+use crate::mailbox::messages::RequestDropReason;
+use crate::mailbox::replies::{Replies, Waiter};
+use crate::options::Options;
 use bytes::{BufMut, Bytes, BytesMut};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -4,14 +4,14 @@
 //! Throughout this file, `is_established` says whether this member leads and has applied an entry of its term.
 
 use super::Requests;
-use crate::log_core::context::LogContext;
-use crate::log_core::leases::LeaseContext;
-use crate::log_core::mailbox::leases::LeaseCheck;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::replication::leadership::Leadership;
-use crate::log_core::requests::proposals::Proposals;
-use crate::log_core::requests::read_index::{ReadIndexRounds, ReadWaiter};
+use crate::context::LogContext;
+use crate::leases::LeaseContext;
+use crate::mailbox::leases::LeaseCheck;
+use crate::mailbox::messages::Reply;
+use crate::mailbox::replies::Waiter;
+use crate::replication::leadership::Leadership;
+use crate::requests::proposals::Proposals;
+use crate::requests::read_index::{ReadIndexRounds, ReadWaiter};
 use std::time::Duration;
 
 impl Requests {

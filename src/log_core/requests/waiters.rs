@@ -7,7 +7,7 @@
 use super::loss_probes::Transmission;
 use super::withdrawals::Withdrawals;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroU64;

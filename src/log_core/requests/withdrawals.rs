@@ -3,7 +3,7 @@
 //! Finding a proposal takes a scan of every queue, and a closed connection withdraws thousands at once. So they are
 //! collected here, and one scan per tick handles them all. Until then, a proposal is looked up before raft gets it.
 
-use crate::log_core::mailbox::replies::Waiter;
+use crate::mailbox::replies::Waiter;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use rustc_hash::FxHashSet;
 

@@ -1,21 +1,21 @@
 //! Passes clients' writes through flow control, and refuses the proposals that the member has no space for.
 
 use super::Requests;
+use crate::apply::pause;
+use crate::context::LogContext;
+use crate::health::Health;
 use crate::limits::ESTIMATED_ENTRY_BYTES_MAX;
-use crate::log_core::apply::pause;
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::requests::conditions;
-use crate::log_core::requests::contact::{ContactLoss, RaftFacts};
-use crate::log_core::requests::proposals::ClientProposal;
-use crate::log_core::space::{self, WriteSpaceVerdict};
-use crate::log_core::storage::Storage;
+use crate::mailbox::messages::{Reply, RequestDropReason};
+use crate::mailbox::replies::Waiter;
+use crate::requests::conditions;
+use crate::requests::contact::{ContactLoss, RaftFacts};
+use crate::requests::proposals::ClientProposal;
+use crate::space::{self, WriteSpaceVerdict};
+use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
-use ringd_base::injected_bug::is_injected;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteCost, WriteScheduler};
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::{State, cost};

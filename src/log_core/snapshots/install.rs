@@ -12,7 +12,7 @@
 //! As in etcd, a request whose entry is covered by the snapshot times out. Also as in etcd, the member keeps responding
 //! to heartbeats, so that a leader which needs it for a quorum stays in office, and serves reads and lease renewals.
 
-use crate::log_core::fatal::FatalError;
+use crate::fatal::FatalError;
 use crate::peer_protocol::messages::{SnapshotInstallDecision, SnapshotRefusal, SnapshotStagingResult};
 use crate::peer_protocol::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};

@@ -3,19 +3,19 @@
 //! `snapshots::install` lists the steps. Startup performs the last two: it restarts the WAL from the
 //! snapshot, and renames the snapshot's page file over the old one.
 
-use crate::consensus::bootstrap::restart_from_snapshot;
-use crate::log_core::boot::database::unlink_old_name;
-use crate::log_core::boot::directory::{
+use crate::boot::database::unlink_old_name;
+use crate::boot::directory::{
     EMPTY_PAGE_FILE, INSTALLING_FILE, PAGE_FILE, RECEIVED_FILE, SNAPSHOT_FILE, snap_directory,
 };
-use crate::log_core::boot::{BootError, BootOptions, applied};
-use crate::log_core::repair::startup::set_page_file_aside;
-use ringd_base::io::disk::{Disk, DiskError, Operation};
+use crate::boot::{BootError, BootOptions, applied};
+use crate::consensus::bootstrap::restart_from_snapshot;
+use crate::repair::startup::set_page_file_aside;
+use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_storage::pages::PageStore;
 use std::path::Path;
 
 /// Finishes a snapshot installation begun before this startup, and removes snapshots that were only received.
-pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
+pub(crate) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
     let names = match disk.list(&snap) {
         Err(error) if error.is_not_found() => return Ok(()),

@@ -2,10 +2,10 @@
 
 use super::nospace::WriteSpaceVerdict;
 use super::{LimitScope, StorageSpaceTracker};
+use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::replica::Replica;
 use crate::limits::{STANDBY_INDEX_ALARM_PERCENT, STANDBY_INDEX_REFUSAL_PERCENT, UNBLOCKING_PUT_BYTES_MAX};
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::mailbox::profile::SpaceShortage;
+use crate::mailbox::profile::SpaceShortage;
 use bytes::Bytes;
 use ringd_flow::WriteCost;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};

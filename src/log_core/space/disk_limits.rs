@@ -3,7 +3,7 @@
 use crate::limits::pages::{
     RESERVE_STORED_PART, RETAINED_SPARE_BYTES_MAX, VOLUME_CHECKPOINT_PART, VOLUME_SEGMENT_PART, VOLUME_SPARE_PART,
 };
-use crate::log_core::memory::MemoryLimits;
+use crate::memory::MemoryLimits;
 use ringd_config::StorageConfig;
 use ringd_storage::limits::WAL_CAPACITY_STEP_BYTES;
 use ringd_storage::limits::pages::{PAGE_BYTES, RESERVE_PAGES};

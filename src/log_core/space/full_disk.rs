@@ -1,7 +1,7 @@
 //! Tracks whether the WAL or the page file has run out of disk space. No alarm is raised for that.
 
 use super::{LimitScope, StorageSpaceTracker};
-use crate::log_core::checkpoint::CheckpointScheduler;
+use crate::checkpoint::CheckpointScheduler;
 use ringd_storage::pages::PageStore;
 use ringd_storage::wal;
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! that wait, and new writes are held back while they would exceed it.
 
 use crate::limits::pages::{BURST_BYTES_MIN, PADDING_FACTOR};
-use crate::log_core::space::disk_limits::DiskLimits;
+use crate::space::disk_limits::DiskLimits;
 use ringd_storage::pages::PageStore;
 use std::time::Duration;
 

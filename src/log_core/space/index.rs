@@ -3,7 +3,7 @@
 use super::StorageSpaceTracker;
 use crate::budget::MemoryBudget;
 use crate::limits::{KEPT_TOMBSTONES_INDEX_MARGIN, LEASE_BYTES};
-use crate::log_core::memory::MemoryLimits;
+use crate::memory::MemoryLimits;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::limits::DELETION_BYTES;
 use ringd_state_machine::state::State;

@@ -93,11 +93,11 @@ pub(crate) use nospace::{WriteSpaceVerdict, alarm, log_stored_alarms};
 pub(crate) use report::{expected_lack, is_index_nearly_full, sizes};
 pub(crate) use scope::{LimitScope, LimitScopes};
 
+use crate::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
 use crate::limits::CHECKPOINT_QUOTA_MARGIN;
-use crate::log_core::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
-use crate::log_core::mailbox::profile::SpaceShortage;
-use crate::log_core::memory::MemoryLimits;
-use crate::log_core::options::Options;
+use crate::mailbox::profile::SpaceShortage;
+use crate::memory::MemoryLimits;
+use crate::options::Options;
 use admission::AppliedWrite;
 use full_disk::FullDisk;
 use large_writes::FreeSpace;

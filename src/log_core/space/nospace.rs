@@ -2,9 +2,9 @@
 
 use super::index::charged_index_bytes;
 use super::{LimitScope, StorageSpaceTracker, has_margin};
+use crate::checkpoint::CheckpointScheduler;
 use crate::limits::STANDBY_INDEX_ALARM_PERCENT;
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::mailbox::profile::SpaceShortage;
+use crate::mailbox::profile::SpaceShortage;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use ringd_state_machine::state::State;

@@ -2,8 +2,8 @@
 
 use super::index::{charged_index_bytes, charged_within};
 use super::{StorageSpaceTracker, has_margin};
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
+use crate::checkpoint::CheckpointScheduler;
+use crate::mailbox::profile::{SpaceReport, SpaceShortage};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::State;
 

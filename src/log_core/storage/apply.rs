@@ -1,20 +1,20 @@
 //! The steps of a batch of committed entries that change the state.
 
 use super::Storage;
-use crate::log_core::apply::deltas::NextEntry;
-use crate::log_core::apply::entry::{DecodedEntry, log_standby_change, may_take_long, prefetch_committed_keys};
-use crate::log_core::apply::pause::ApplyPause;
-use crate::log_core::apply::stall::ApplyStallDetector;
-use crate::log_core::context::LogContext;
-use crate::log_core::fatal::FatalError;
-use crate::log_core::health::Health;
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::log_core::mailbox::replies::Waiter;
-use crate::log_core::membership::conf_change::AppliedConfChange;
-use crate::log_core::requests::conditions::{is_refusal, is_space_refusal};
+use crate::apply::deltas::NextEntry;
+use crate::apply::entry::{DecodedEntry, log_standby_change, may_take_long, prefetch_committed_keys};
+use crate::apply::pause::ApplyPause;
+use crate::apply::stall::ApplyStallDetector;
+use crate::context::LogContext;
+use crate::fatal::FatalError;
+use crate::health::Health;
+use crate::mailbox::messages::RequestDropReason;
+use crate::mailbox::replies::Waiter;
+use crate::membership::conf_change::AppliedConfChange;
+use crate::requests::conditions::{is_refusal, is_space_refusal};
 use raft::eraftpb::Entry;
-use ringd_base::io::disk::Disk;
-use ringd_base::memory::Class;
+use ringd_disk::disk::Disk;
+use ringd_memory::pool::Class;
 use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::apply::ApplyLimits;

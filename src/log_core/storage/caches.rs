@@ -1,7 +1,7 @@
 //! Sizes the event window and the resident set: by their use, and within what the pool leaves them.
 
 use crate::limits::{RESIDENT_BYTES_MIN, WINDOW_BYTES_MIN};
-use ringd_base::memory::{Account, Class, Pool};
+use ringd_memory::pool::{Account, Class, Pool};
 use ringd_storage::pages::ResidentSetSize;
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Gives [`DeltaExpansion`] its sources, and carries out its decisions.
 
 use super::Storage;
-use crate::log_core::apply::deltas::{DeltaExpansion, DeltaSources};
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::membership::features::FeatureSupport;
+use crate::apply::deltas::{DeltaExpansion, DeltaSources};
+use crate::context::LogContext;
+use crate::health::Health;
+use crate::membership::features::FeatureSupport;
 use raft::eraftpb::MessageType;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use ringd_state_machine::state_table::Operation;
 

@@ -3,10 +3,10 @@
 use super::Storage;
 use super::caches::{CacheFacts, CachePlanner};
 use crate::budget::MemoryBudget;
-use crate::log_core::context::LogContext;
-use crate::log_core::memory::{MemoryLimits, MemoryUse};
-use crate::log_core::space;
-use ringd_base::memory::Pool;
+use crate::context::LogContext;
+use crate::memory::{MemoryLimits, MemoryUse};
+use crate::space;
+use ringd_memory::pool::Pool;
 use ringd_state_machine::state::State;
 use std::time::Duration;
 

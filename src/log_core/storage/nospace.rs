@@ -1,13 +1,13 @@
 //! Gives `log_core::space` its facts. The decisions are made there.
 
 use super::Storage;
-use crate::log_core::apply::entry::DecodedEntry;
-use crate::log_core::apply::pause::ApplyPause;
-use crate::log_core::checkpoint::CheckpointScheduler;
-use crate::log_core::context::LogContext;
-use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
-use crate::log_core::requests::proposals::ClientProposal;
-use crate::log_core::space::{LimitScopes, SpaceFacts, StorageSpaceTracker, WriteSpaceVerdict};
+use crate::apply::entry::DecodedEntry;
+use crate::apply::pause::ApplyPause;
+use crate::checkpoint::CheckpointScheduler;
+use crate::context::LogContext;
+use crate::mailbox::profile::{SpaceReport, SpaceShortage};
+use crate::requests::proposals::ClientProposal;
+use crate::space::{LimitScopes, SpaceFacts, StorageSpaceTracker, WriteSpaceVerdict};
 use ringd_flow::WriteCost;
 use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;

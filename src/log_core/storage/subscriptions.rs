@@ -4,7 +4,7 @@
 //! [`WATCH_SKIPPED_BYTES_MAX`], so its cursor never falls out of the in-memory event window because of this.
 
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
-use crate::log_core::mailbox::messages::StoreUpdateSubscription;
+use crate::mailbox::messages::StoreUpdateSubscription;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state_table::ClusterRole;

@@ -2,8 +2,8 @@
 
 use super::subscriptions::StoreUpdateSubscribers;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::messages::{Reply, StoreUpdateSubscription};
-use crate::log_core::mailbox::replies::Replies;
+use crate::mailbox::messages::{Reply, StoreUpdateSubscription};
+use crate::mailbox::replies::Replies;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::State;
 use ringd_storage::pages::Root;

@@ -1,6 +1,6 @@
 //! Limits of native snapshots.
 
-use ringd_engine::limits::SNAPSHOT_CATCHUP_TIME;
+use ringd_log_core::limits::SNAPSHOT_CATCHUP_TIME;
 use std::time::Duration;
 
 /// The most socket reads that a receiver collects for one disk write, even if they are short.

@@ -1,16 +1,14 @@
 //! Limits for the peer transport.
 
-use ringd_engine::limits::RAFT_INFLIGHT_BYTES_MAX;
-use ringd_engine::limits::RAFT_MESSAGE_BYTES_MAX;
+use ringd_log_core::limits::RAFT_INFLIGHT_BYTES_MAX;
+use ringd_log_core::limits::RAFT_MESSAGE_BYTES_MAX;
 use std::time::Duration;
 
 /// The bytes of encoded progress hints that may wait for one peer's message stream; more are dropped.
 pub(crate) const PROGRESS_HINT_QUEUE_BYTES: usize = 16 << 10;
 
 /// Read and write timeout of a stream. Same as etcd's default.
-pub(crate) const CONNECTION_IO_TIMEOUT: Duration = Duration::from_secs(5);
-
-// Per-peer queues. On overflow the message is dropped and the peer is reported to raft as unreachable.
+pub const CONNECTION_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Messages queued per stream. Same as etcd.
 pub(crate) const STREAM_QUEUE_MESSAGES: usize = 4096;
@@ -19,7 +17,7 @@ pub(crate) const STREAM_QUEUE_MESSAGES: usize = 4096;
 pub(crate) const APPEND_QUEUE_BYTES: usize = 32 << 20;
 // A follower's in-flight entries must fit even when all of them are resent.
 const _: () = assert!(2 * RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
-const _: () = assert!(ringd_engine::limits::RAFT_INFLIGHT_UNCOMMITTED_BYTES_MAX < APPEND_QUEUE_BYTES);
+const _: () = assert!(ringd_log_core::limits::RAFT_INFLIGHT_UNCOMMITTED_BYTES_MAX < APPEND_QUEUE_BYTES);
 /// Bytes queued per peer for the message stream.
 pub(crate) const MESSAGE_QUEUE_BYTES: usize = 16 << 20;
 /// Raft messages queued for a peer's rafthttp pipeline. Same as etcd.
@@ -39,8 +37,6 @@ pub(crate) const STREAM_SHARED_BYTES_MIN: usize = 4 << 10;
 /// The buffer for one read of a stream.
 pub(crate) const STREAM_READ_BYTES: usize = 128 << 10;
 
-// Timeouts and intervals of the peer transport.
-
 /// Timeout for connecting to a peer.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeat interval on an idle stream, which keeps the peer's read from timing out.
@@ -54,8 +50,6 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Read and write timeout of a snapshot transfer. Disks on either side can stall for seconds.
 pub(crate) const SNAPSHOT_IO_TIMEOUT: Duration = Duration::from_secs(30);
 
-// Limits of peer connections and requests.
-
 /// Maximum size of a non-streaming response body on a raft endpoint.
 pub(crate) const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum response body of peer requests outside the raft endpoints. Must fit a lease with many keys.
@@ -63,14 +57,14 @@ pub(crate) const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// Concurrent peer requests per serve core, apart from those about leases.
 pub(crate) const PEER_CLIENT_CONNECTIONS: usize = 16;
 /// Maximum body of a lease request from a peer. Same as etcd.
-pub(crate) const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
+pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum body of a peer's request for a hash, which names one revision. Parsed JSON can take a hundred times its
 /// size.
-pub(crate) const HASH_REQUEST_BYTES_MAX: usize = 4 << 10;
+pub const HASH_REQUEST_BYTES_MAX: usize = 4 << 10;
 /// How often the leader is checked while requests are forwarded, and the delay before their second attempt.
-pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest delay between attempts to forward a request to the leader. Same as etcd.
-pub(crate) const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum size of the raft message that precedes a snapshot. Same as etcd.
 pub(crate) const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Incoming peer connections served at once, excluding members' streams. A new connection evicts the oldest.
@@ -78,7 +72,7 @@ pub const SERVED_CONNECTIONS_MAX: usize = 256;
 /// Maximum peers that are not known members, but whose URLs were learned from their requests.
 pub(crate) const LEARNED_MAX: usize = 16;
 /// Maximum URLs per member.
-pub(crate) const URLS_MAX: usize = 16;
+pub const URLS_MAX: usize = 16;
 /// Peers whose last warning is remembered, to suppress repeats.
 pub(crate) const WARNED_PEERS_MAX: usize = 64;
 

@@ -1,6 +1,6 @@
 //! Keeps the warning that the members' data differs across restarts (safety rule 53).
 
-use ringd_engine::peer_protocol::hashes::Difference;
+use ringd_log_core::peer_protocol::hashes::Difference;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

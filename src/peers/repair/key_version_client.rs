@@ -1,10 +1,10 @@
 //! Asks a peer for its versions of a disputed key, on behalf of the log core.
 
 use super::key_versions::{REQUEST_LINE, decode_reply, encode_query};
-use crate::peers::link::LogCoreLink;
-use crate::peers::transport::identity::SourceMember;
-use crate::peers::transport::{PeerClient, PeerRequest};
-use ringd_engine::peer_protocol::messages::{TransportEvent, VersionQuery};
+use crate::link::LogCoreLink;
+use crate::transport::identity::SourceMember;
+use crate::transport::{PeerClient, PeerRequest};
+use ringd_log_core::peer_protocol::messages::{TransportEvent, VersionQuery};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;

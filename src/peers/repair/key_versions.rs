@@ -6,14 +6,14 @@
 //! value. Status 409 means that the peer has not reached the base yet.
 
 use bytes::Bytes;
-use ringd_base::protobuf::take_bytes;
-use ringd_base::varint::{put_varint, take_varint};
-use ringd_engine::peer_protocol::messages::{VersionQuery, VersionReply};
+use ringd_log_core::peer_protocol::messages::{VersionQuery, VersionReply};
+use ringd_wire_format::protobuf::take_bytes;
+use ringd_wire_format::varint::{put_varint, take_varint};
 
 pub const PATH: &str = "/members/key-versions";
 pub(super) const REQUEST_LINE: &str = "POST /members/key-versions";
 /// The HTTP status of a peer that has not reached the base.
-pub(crate) const BEHIND: u16 = 409;
+pub const BEHIND: u16 = 409;
 
 pub(super) fn encode_query(query: &VersionQuery) -> Vec<u8> {
     let mut body = Vec::new();
@@ -24,7 +24,7 @@ pub(super) fn encode_query(query: &VersionQuery) -> Vec<u8> {
     body
 }
 
-pub(crate) fn decode_query(mut body: &[u8]) -> Option<VersionQuery> {
+pub fn decode_query(mut body: &[u8]) -> Option<VersionQuery> {
     Some(VersionQuery {
         base_revision: take_varint(&mut body)?.try_into().ok()?,
         next_revision: take_varint(&mut body)?.try_into().ok()?,
@@ -34,7 +34,7 @@ pub(crate) fn decode_query(mut body: &[u8]) -> Option<VersionQuery> {
 }
 
 /// The body of a [`VersionReply`].
-pub(crate) fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
+pub fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
     let mut body = Vec::new();
     put_varint(&mut body, applied_index);
     for value in values {

@@ -1,15 +1,15 @@
 //! Fetches the snapshot that repairs this member, from a peer that has healthy data and that the log core trusts.
 
 use crate::limits::snapshots::PROGRESS_LOG_INTERVAL;
-use crate::peers::snapshots::ReceiveError;
-use crate::peers::snapshots::native::fetch::{FetchError, FetchedSnapshot, fetch};
-use crate::peers::snapshots::native::messages::TransferProgress;
-use crate::peers::snapshots::native::page_request;
-use crate::peers::snapshots::native::transfers::NativeSnapshots;
-use crate::peers::transport::Transport;
-use crate::peers::transport::identity::SourceMember;
-use ringd_engine::log_core::snapshots::receiver::native::SnapshotRequirements;
-use ringd_engine::peer_protocol::messages::{RepairFailure, RepairRequest, TransportEvent};
+use crate::snapshots::ReceiveError;
+use crate::snapshots::native::fetch::{FetchError, FetchedSnapshot, fetch};
+use crate::snapshots::native::messages::TransferProgress;
+use crate::snapshots::native::page_request;
+use crate::snapshots::native::transfers::NativeSnapshots;
+use crate::transport::Transport;
+use crate::transport::identity::SourceMember;
+use ringd_log_core::peer_protocol::messages::{RepairFailure, RepairRequest, TransportEvent};
+use ringd_log_core::snapshots::receiver::native::SnapshotRequirements;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Instant;

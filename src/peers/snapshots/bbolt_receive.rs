@@ -3,13 +3,13 @@
 //! memory.
 
 use super::{ReceiveError, await_sender, disk};
-use crate::peers::transport::SnapshotBody;
+use crate::transport::SnapshotBody;
 use raft::eraftpb::Message;
-use ringd_engine::limits::snapshots::SNAPSHOT_WRITE_BYTES;
-use ringd_engine::log_core::snapshots::receiver::SnapshotReceiver;
-use ringd_engine::peer_protocol::messages::ReceivedSnapshot;
-use ringd_runtime::reactor::disk::ThreadPoolDisk;
-use ringd_runtime::reactor::serve;
+use ringd_log_core::limits::snapshots::SNAPSHOT_WRITE_BYTES;
+use ringd_log_core::peer_protocol::messages::ReceivedSnapshot;
+use ringd_log_core::snapshots::receiver::SnapshotReceiver;
+use ringd_reactor::disk::ThreadPoolDisk;
+use ringd_reactor::serve;
 use ringd_storage::pages::CompressionOptions;
 use std::path::PathBuf;
 use std::time::Instant;

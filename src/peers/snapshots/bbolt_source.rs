@@ -7,12 +7,12 @@
 use super::SnapshotSource;
 use super::rate_limit::ByteRateLimit;
 use crate::limits::{SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD};
-use crate::peers::transport::LocalFuture;
+use crate::transport::LocalFuture;
 use bytes::Bytes;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::DiskError;
-use ringd_engine::limits::snapshots::SNAPSHOT_STEP_RECORDS;
-use ringd_runtime::reactor::serve::{self, Notify, PageFileReader};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::DiskError;
+use ringd_log_core::limits::snapshots::SNAPSHOT_STEP_RECORDS;
+use ringd_reactor::serve::{self, Notify, PageFileReader};
 use ringd_state_machine::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use ringd_storage::pages::{PageAddress, PageCache, ReadFailure};
 use std::cell::RefCell;
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 /// Why a snapshot could not be produced.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SnapshotReadError {
+pub enum SnapshotReadError {
     /// The page file is corrupt. That has been reported, which raises the CORRUPT alarm.
     #[error("{0}")]
     Corrupt(String),
@@ -36,7 +36,7 @@ pub(crate) enum SnapshotReadError {
 
 /// Streams a consistent snapshot of the on-disk store to a peer, in etcd's database format. The bytes depend
 /// only on the checkpoint.
-pub(crate) struct SnapshotSender {
+pub struct SnapshotSender {
     export: EtcdDbExporter,
     cache: PageCache,
     file: PageFileReader,
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotSender {
 impl SnapshotSender {
     /// Streams the database of `export` from the page file `file`, through a page cache of
     /// `cache_bytes` and at no more than `bytes_per_second`.
-    pub(crate) fn new(
+    pub fn new(
         export: EtcdDbExporter,
         file: PageFileReader,
         cache_bytes: usize,
@@ -67,12 +67,12 @@ impl SnapshotSender {
     }
 
     /// The snapshot database's length in bytes, known once the first part has been produced.
-    pub(crate) fn length(&self) -> Option<u64> {
+    pub fn length(&self) -> Option<u64> {
         self.export.length()
     }
 
     /// The next bytes of the snapshot; `None` at its end.
-    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotReadError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotReadError> {
         loop {
             let step = self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS);
             self.misses = if step.is_ok() { 0 } else { self.misses + 1 };

@@ -1,15 +1,15 @@
 //! Admits one incoming snapshot at a time, asks the log core whether to install it, and then stages or discards it.
 
 use super::{ReceiveError, bbolt_receive, disk};
-use crate::peers::link::LogCoreLink;
-use crate::peers::transport::SnapshotBody;
+use crate::link::LogCoreLink;
+use crate::transport::SnapshotBody;
 use raft::eraftpb::Message;
-use ringd_engine::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
-use ringd_engine::log_core::snapshots::receiver;
-use ringd_engine::peer_protocol::messages::{
+use ringd_log_core::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
+use ringd_log_core::peer_protocol::messages::{
     SnapshotInstallDecision, SnapshotRefusal, SnapshotStagingResult, TransportEvent,
 };
-use ringd_runtime::reactor::serve;
+use ringd_log_core::snapshots::receiver;
+use ringd_reactor::serve;
 use ringd_storage::pages::CompressionOptions;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;

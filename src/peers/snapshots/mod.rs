@@ -75,20 +75,20 @@
 //! `log_core::snapshots::receiver::native::tests` and `log_core::core::tests::cluster::snapshots`.
 
 mod bbolt_receive;
-pub(crate) mod bbolt_source;
+pub mod bbolt_source;
 pub(super) mod install;
 pub mod native;
 mod rate_limit;
 pub mod send;
 
 use crate::limits::snapshots::SENDER_SILENCE_MAX;
-use crate::peers::transport::LocalFuture;
+use crate::transport::LocalFuture;
 use bytes::Bytes;
-use ringd_engine::log_core::snapshots::receiver::SnapshotReceiveError;
-use ringd_engine::peer_protocol::messages::SnapshotRefusal;
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::disk::{DiskOptions, ThreadPoolDisk};
-use ringd_runtime::reactor::serve;
+use ringd_log_core::peer_protocol::messages::SnapshotRefusal;
+use ringd_log_core::snapshots::receiver::SnapshotReceiveError;
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_reactor::serve;
 use std::io;
 
 /// Why an incoming snapshot was not installed. The sender gets the text.

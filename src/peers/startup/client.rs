@@ -1,17 +1,17 @@
 //! The blocking HTTP client for requests to peers that need neither a serve core nor a member's identity.
 
-use crate::peers::transport::identity::request_head;
+use crate::transport::identity::request_head;
 use ringd_config::urls::{NetAddress, UrlError, uses_tls};
+use ringd_reactor::blocking::Connection;
 use ringd_rpc::http::http1::client::{ResponseEvent, ResponseHead, ResponseParser};
-use ringd_runtime::blocking::Connection;
-use ringd_runtime::tls::TlsContext;
+use ringd_tls::TlsContext;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Why a request has no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartupRequestError {
+pub enum StartupRequestError {
     /// The URL cannot be dialed.
     #[error("{0}")]
     InvalidUrl(UrlError),
@@ -22,7 +22,7 @@ pub(crate) enum StartupRequestError {
     Status(u16),
 }
 
-pub(crate) struct StartupRequest<'a> {
+pub struct StartupRequest<'a> {
     pub path: &'a str,
     /// Additional header fields.
     pub fields: &'a [(&'a str, &'a str)],
@@ -37,18 +37,18 @@ pub(crate) struct StartupRequest<'a> {
 /// Sends each request on a connection of its own, and resolves the peer's name each time. It uses no proxy and follows
 /// no redirect.
 #[derive(Clone)]
-pub(crate) struct StartupClient {
+pub struct StartupClient {
     security: Arc<TlsContext>,
 }
 
 impl StartupClient {
     /// `security` applies to the URLs whose scheme requires TLS.
-    pub(crate) fn new(security: Arc<TlsContext>) -> StartupClient {
+    pub fn new(security: Arc<TlsContext>) -> StartupClient {
         StartupClient { security }
     }
 
     /// Sends a GET request for `path` to the peer at `url`. Fails unless the status is 200.
-    pub(crate) fn get(
+    pub fn get(
         &self,
         url: &str,
         path: &str,
@@ -70,7 +70,7 @@ impl StartupClient {
     }
 
     /// Sends a request to the peer at `url`, and returns the response whatever its status.
-    pub(crate) fn send(
+    pub fn send(
         &self,
         url: &str,
         request: &StartupRequest<'_>,

@@ -5,7 +5,7 @@
 //! starting etcd leaves the same requests in its listen queue.
 
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SERVED_CONNECTIONS_MAX};
-use ringd_runtime::reactor::serve::{self, Notify};
+use ringd_reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 

@@ -1,12 +1,12 @@
 //! The startup listener: a thread that owns the listening sockets while the member has no cores.
 
-use crate::limits::assembly::STARTUP_CONNECTIONS_MAX;
+use crate::limits::STARTUP_CONNECTIONS_MAX;
+use ringd_reactor::ListenSocket;
+use ringd_reactor::accept::ConnectionPlacement;
+use ringd_reactor::blocking::DeadlineSocket;
+use ringd_reactor::limits::ACCEPT_BACKLOG;
 use ringd_rpc::http::http1::{Connection, Event, Request};
-use ringd_runtime::blocking::DeadlineSocket;
-use ringd_runtime::limits::ACCEPT_BACKLOG;
-use ringd_runtime::reactor::ListenSocket;
-use ringd_runtime::reactor::accept::ConnectionPlacement;
-use ringd_runtime::tls::{Acceptor, HANDSHAKE_RECORD};
+use ringd_tls::{Acceptor, HANDSHAKE_RECORD};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ const STARTUP_RESPONSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STARTUP_PEERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The bound sockets. Those for peers have the placement `FirstCore`.
-pub(crate) type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
+pub type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
 
 /// What happens to a connection that arrives before the cores run.
-pub(crate) enum StartupPolicy {
+pub enum StartupPolicy {
     /// Every connection stays in the listen queue. This suits a member with data, which will have a useful response.
     Hold,
     /// Connections of peers are closed at once, and those of clients stay in the queue. Before they bootstrap, the
@@ -67,13 +67,13 @@ impl StartupPolicy {
 }
 
 /// The thread that applies a [`StartupPolicy`].
-pub(crate) struct StartupListener {
+pub struct StartupListener {
     stop: mpsc::Sender<()>,
     thread: thread::JoinHandle<Listeners>,
 }
 
 impl StartupListener {
-    pub(crate) fn start(listeners: Listeners, policy: StartupPolicy) -> io::Result<StartupListener> {
+    pub fn start(listeners: Listeners, policy: StartupPolicy) -> io::Result<StartupListener> {
         let (stop, stopped) = mpsc::channel();
         let polled = Vec::from_iter((0..listeners.len()).filter(|index| policy.accepts(&listeners[*index].1)));
         let poll = move || {
@@ -90,7 +90,7 @@ impl StartupListener {
     }
 
     /// Stops accepting connections and returns the listeners.
-    pub(crate) fn stop(self) -> Listeners {
+    pub fn stop(self) -> Listeners {
         drop(self.stop);
         self.thread.join().expect("the thread does not panic")
     }
@@ -100,7 +100,7 @@ impl StartupListener {
 pub(crate) type Respond = Box<dyn Fn(&Request) -> Option<(u16, String)> + Send + Sync>;
 
 /// Serves the connections of one socket.
-pub(crate) struct Responder {
+pub struct Responder {
     /// `None` if the socket does not use TLS.
     pub tls: Option<Acceptor>,
     /// Whether a socket with TLS also serves connections that begin without a handshake.
@@ -158,7 +158,7 @@ impl Responder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd_runtime::reactor::socket::{ListenAddress, ListenOptions};
+    use ringd_reactor::socket::{ListenAddress, ListenOptions};
     use std::net::{SocketAddr, TcpStream};
 
     fn listener() -> (ListenSocket, SocketAddr) {

@@ -1,7 +1,7 @@
 //! Per-peer metrics, readable from any thread. The driver writes them; the streams also count bytes and failures.
 
 use crate::limits::transport::COUNTED_PEERS_MAX;
-use ringd_base::metrics::{Cell, SharedHistogram, exponential};
+use ringd_metrics::{Cell, SharedHistogram, exponential};
 use std::sync::OnceLock;
 
 /// etcd's histogram buckets for round-trip times: 100 µs to 3.3 s.
@@ -121,7 +121,7 @@ impl TransportMetrics {
     }
 
     /// Every peer that has its own counters.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &PeerCounters)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &PeerCounters)> {
         self.peers
             .iter()
             .map_while(OnceLock::get)

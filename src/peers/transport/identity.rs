@@ -1,8 +1,8 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
 use crate::limits::transport::{MESSAGE_OVERHEAD_BYTES, PIPELINE_MESSAGE_BYTES_MAX};
-use ringd_runtime::tls::TlsContext;
 use ringd_state_machine::state::features::FeatureSet;
+use ringd_tls::TlsContext;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) const PAGE_NOT_FOUND: &str = "404 page not found";
 /// The body of the 412 response to a peer with an incompatible version.
 pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 /// The body of the 412 response to a member of another cluster.
-pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
 /// This member's identity as presented to peers.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +59,7 @@ pub struct LocalMemberIdentity {
 
 /// A peer from which this member can fetch a snapshot, a hash or a value. Offers of snapshots carry it as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SourceMember {
+pub struct SourceMember {
     pub id: u64,
     /// The peer URLs. An offer includes them, because a member that joins does not know them yet.
     pub urls: Vec<String>,
@@ -93,7 +93,7 @@ impl PeerCompatibilityError {
 
 impl LocalMemberIdentity {
     /// The largest message that this member takes in a pipeline request.
-    pub(in crate::peers) fn pipeline_bytes_max(&self) -> usize {
+    pub(crate) fn pipeline_bytes_max(&self) -> usize {
         PIPELINE_MESSAGE_BYTES_MAX.max(self.request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES))
     }
 
@@ -187,7 +187,7 @@ pub(crate) fn request_head<'a>(
 }
 
 /// Parses a hexadecimal member ID from a header or path.
-pub(crate) fn parse_id(text: &str) -> Option<u64> {
+pub fn parse_id(text: &str) -> Option<u64> {
     // `from_str_radix` accepts a sign; etcd does not.
     let digits = Some(text).filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
     u64::from_str_radix(digits?, 16).ok()

@@ -32,5 +32,5 @@ pub mod streams;
 pub(super) mod warnings;
 
 pub use driver::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
-pub(crate) use driver::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
-pub use ringd_engine::peer_protocol::{codec, validate, wire};
+pub use driver::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
+pub use ringd_log_core::peer_protocol::{codec, validate, wire};

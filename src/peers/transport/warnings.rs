@@ -53,6 +53,6 @@ impl PeerWarnings {
 }
 
 /// Truncates an error text, which may come from a peer, for use in a log line.
-pub(in crate::peers) fn truncated_reason(reason: &str) -> String {
+pub(crate) fn truncated_reason(reason: &str) -> String {
     reason.chars().take(256).collect()
 }

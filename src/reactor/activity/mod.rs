@@ -4,7 +4,7 @@ pub mod progress;
 
 use super::mailbox::MailboxStatsProbe;
 use progress::{Progress, ProgressDetector, ProgressSample};
-use ringd_base::metrics::Cell;
+use ringd_metrics::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -3,8 +3,8 @@
 use super::DiskOptions;
 use super::files::{self, OpenFile};
 use crate::limits::{DISK_BUSY_PAUSE, DISK_CONTINUATIONS};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::disk::{DiskOpOutcome, Operation};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::disk::{DiskOpOutcome, Operation};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -76,7 +76,7 @@ pub(super) const PUNCH_HOLE: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_
 
 /// The progress of a file read or write after a system call that may have been short.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::reactor) enum IoProgress {
+pub(crate) enum IoProgress {
     /// The read or write is complete, with this many bytes.
     Complete(usize),
     /// The read or write must continue at this offset in the buffer.
@@ -86,7 +86,7 @@ pub(in crate::reactor) enum IoProgress {
 }
 
 /// A read is complete at end of file, which with O_DIRECT shows as an unaligned byte count.
-pub(in crate::reactor) fn after_read(done: usize, moved: usize, length: usize) -> IoProgress {
+pub(crate) fn after_read(done: usize, moved: usize, length: usize) -> IoProgress {
     let done = done + moved;
     assert!(done <= length, "read {done} bytes into {length}");
     if moved == 0 || done == length || !done.is_multiple_of(ALIGNMENT) {
@@ -114,7 +114,7 @@ pub(super) fn write_is_stuck() -> io::Error {
 }
 
 /// Fills `buffer` from `offset` and returns the number of bytes read, which is short only at end of file.
-pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+pub(crate) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut done = 0;
     for _ in 0..DISK_CONTINUATIONS {
         let moved = match wait_while_busy(|| file.read_at(&mut buffer[done..], offset + done as u64)) {

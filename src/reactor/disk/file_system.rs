@@ -3,9 +3,9 @@
 use super::DiskOptions;
 use super::inline_disk::InlineDisk;
 use super::thread_disk::ThreadPoolDisk;
-use crate::reactor::Doorbell;
-use ringd_base::io::disk::Disk;
-use ringd_base::io::file_system::{FileLock, FileStatus, FileSystem};
+use crate::Doorbell;
+use ringd_disk::disk::Disk;
+use ringd_disk::file_system::{FileLock, FileStatus, FileSystem};
 use std::ffi::CString;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;

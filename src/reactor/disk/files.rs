@@ -2,8 +2,8 @@
 
 use super::alignment;
 use super::guarantees::{self, FileSystemGuarantees};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::disk::{FileId, OpenMode, Operation};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::disk::{FileId, OpenMode, Operation};
 use slab::Slab;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -19,13 +19,13 @@ const F_SETSIG: i32 = 10;
 
 /// An open file and the path that it was opened with.
 #[derive(Debug)]
-pub(in crate::reactor) struct OpenFile {
-    pub(in crate::reactor) file: ManuallyDrop<File>,
-    pub(in crate::reactor) path: PathBuf,
+pub(crate) struct OpenFile {
+    pub(crate) file: ManuallyDrop<File>,
+    pub(crate) path: PathBuf,
     pub(super) guarantees: FileSystemGuarantees,
     /// Set if an event loop may drop the last reference. A close waits for the server of a FUSE or network file system,
     /// and for the blocks of a removed file to be freed.
-    pub(in crate::reactor) closes_in_background: bool,
+    pub(crate) closes_in_background: bool,
 }
 
 impl Drop for OpenFile {
@@ -42,7 +42,7 @@ impl Drop for OpenFile {
 impl OpenFile {
     /// The file's current path, for errors: WAL segments are renamed while open. Without `/proc`, falls back to the
     /// path that it was opened with.
-    pub(in crate::reactor) fn name(&self) -> PathBuf {
+    pub(crate) fn name(&self) -> PathBuf {
         let link = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         std::fs::read_link(link).unwrap_or_else(|_| self.path.clone())
     }
@@ -61,7 +61,7 @@ impl OpenFile {
 }
 
 /// Opens `path`, with O_DIRECT if `direct` is set and the file system supports it. Also returns the file's length.
-pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io::Result<(OpenFile, u64)> {
+pub(crate) fn open(path: &Path, mode: OpenMode, direct: bool) -> io::Result<(OpenFile, u64)> {
     let mut options = OpenOptions::new();
     options.read(true).mode(0o600);
     match mode {
@@ -142,18 +142,18 @@ fn warn_of_buffering(path: &Path, cause: &str) {
 
 /// The files of one disk by id.
 #[derive(Default)]
-pub(in crate::reactor) struct FileTable {
+pub(crate) struct FileTable {
     files: Slab<Arc<OpenFile>>,
 }
 
 impl FileTable {
-    pub(in crate::reactor) fn insert(&mut self, file: OpenFile) -> FileId {
+    pub(crate) fn insert(&mut self, file: OpenFile) -> FileId {
         let index = self.files.insert(Arc::new(file));
         FileId(u32::try_from(index).expect("descriptors are fewer than 2^32"))
     }
 
     /// The file that an operation targets, if any. Panics on a closed ID, which is a bug in the caller.
-    pub(in crate::reactor) fn resolve(&self, operation: &Operation) -> Option<Arc<OpenFile>> {
+    pub(crate) fn resolve(&self, operation: &Operation) -> Option<Arc<OpenFile>> {
         let id = operation.file()?;
         let file = self.files.get(id.0 as usize);
         assert!(file.is_some(), "{operation:?}: the file is not open");
@@ -170,7 +170,7 @@ impl FileTable {
         file
     }
 
-    pub(in crate::reactor) fn remove(&mut self, id: FileId) {
+    pub(crate) fn remove(&mut self, id: FileId) {
         self.files.remove(id.0 as usize);
     }
 }

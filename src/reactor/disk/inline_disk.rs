@@ -4,7 +4,7 @@ use super::DiskOptions;
 use super::blocking::{DiskJob, execute};
 use super::files::FileTable;
 use super::pending::PendingOperation;
-use ringd_base::io::disk::{Disk, DiskCompletion, Operation};
+use ringd_disk::disk::{Disk, DiskCompletion, Operation};
 
 /// Buffered I/O: the files that a conversion reads are usually in the kernel's page cache, where etcd has left them.
 const OPTIONS: DiskOptions = DiskOptions {

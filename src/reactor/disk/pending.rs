@@ -2,8 +2,8 @@
 
 use super::blocking::DiskJobOutput;
 use super::files::{FileTable, OpenFile};
-use crate::reactor::stall;
-use ringd_base::io::disk::{DiskCompletion, DiskError, DiskOpOutcome, Operation};
+use crate::stall;
+use ringd_disk::disk::{DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};

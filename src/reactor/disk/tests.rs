@@ -1,10 +1,10 @@
 //! Runs every operation on real files, with each disk implementation.
 
 use super::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
-use crate::reactor::Doorbell;
-use crate::reactor::test_support::has_io_uring;
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Operation};
+use crate::Doorbell;
+use crate::test_support::has_io_uring;
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::path::Path;
 use std::time::Duration;
 

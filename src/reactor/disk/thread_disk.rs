@@ -6,10 +6,10 @@ use super::blocking::{DiskJob, DiskJobOutput};
 use super::files::FileTable;
 use super::pending::PendingOperation;
 use super::workers::DiskWorkerThreads;
-use crate::reactor::Doorbell;
-use crate::reactor::readers::{CompletedFileRead, FileReadRequest, FileReaderThreadPool};
-use crate::reactor::socket_waits::SocketWaits;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
+use crate::Doorbell;
+use crate::readers::{CompletedFileRead, FileReadRequest, FileReaderThreadPool};
+use crate::socket_waits::SocketWaits;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +26,7 @@ pub struct ThreadPoolDisk {
     ready: VecDeque<DiskCompletion>,
     doorbell: Doorbell,
     /// The sockets whose readiness also ends a sleep.
-    pub(in crate::reactor) sockets: SocketWaits,
+    pub(crate) sockets: SocketWaits,
 }
 
 impl ThreadPoolDisk {

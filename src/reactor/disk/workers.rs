@@ -3,8 +3,8 @@
 
 use super::DiskOptions;
 use super::blocking::{self, DiskJob, DiskJobOutput};
-use crate::reactor::Doorbell;
-use ringd_base::io::disk::Operation;
+use crate::Doorbell;
+use ringd_disk::disk::Operation;
 use std::io;
 use std::sync::mpsc;
 use std::thread;

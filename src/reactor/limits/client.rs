@@ -7,8 +7,6 @@ pub(crate) const DNS_MESSAGE_BYTES_MAX: usize = 4096;
 /// Maximum labels and compression pointers in one DNS name.
 pub(crate) const DNS_JUMPS_MAX: usize = 128;
 
-// Name lookups and dials.
-
 /// How long a dial or a certificate check waits for a DNS lookup.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most threads that look up the same host name at once.

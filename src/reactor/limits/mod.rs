@@ -1,24 +1,17 @@
-//! The bounds of event loops, disks and connections.
+//! The bounds of event loops, disks and sockets.
 
 pub mod client;
-pub mod flow;
-pub(crate) mod holdings;
 pub mod placement;
-pub mod tls;
 
 use std::time::Duration;
 
-/// How long a shutdown waits for a stalled watcher that has no other call in flight.
-pub const SHUTDOWN_SILENT_CLIENT: Duration = Duration::from_millis(500);
-
-// Limits of the `reactor` module: event loops and disk I/O.
+/// A wait for the CPU that is shorter than this is not reported, and a shorter pause of background work is deferred.
+pub const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// A longer wait for a queue, a disk operation or an event loop iteration is logged as a stall.
 pub(crate) const STALL_REPORT: Duration = Duration::from_millis(100);
 /// How often the watchdog samples the cores. It is also the most that one sample counts against a core.
 pub const PROGRESS_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a core may spin or be blocked in one loop iteration, unless the election timeout is longer.
-pub const STUCK_TIME_MIN: Duration = Duration::from_secs(3);
 /// The most CPU cores used without `--cores` or `--cpus`. The single log core limits the writes.
 pub(crate) const CORES_DEFAULT_MAX: usize = 16;
 /// A mailbox allocates this many slots at a time. It is a power of two.
@@ -38,14 +31,12 @@ pub(crate) const KERNEL_WORKERS_MIN: usize = 4;
 /// How long a serve core reads on its helper thread after the kernel could not create a worker for a read.
 pub(crate) const KERNEL_WORKER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-// Limits of the event loops that serve client connections.
-
 /// Submission queue entries of each serve core's io_uring. Usually enough for one loop iteration.
 pub(crate) const SERVE_RING_ENTRIES: u32 = 1024;
 /// How early a periodic task may run to share another wakeup: a little more than raft's default heartbeat interval.
 pub(crate) const PERIODIC_SLACK: Duration = Duration::from_millis(110);
 /// Size of a serve core's receive buffer, and so the maximum size of one socket read.
-pub(crate) const RECEIVE_BYTES: usize = 64 * 1024;
+pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub(crate) const RECEIVE_BYTES_MIN: usize = 16 * 1024;
 /// Maximum buffers in one vectored send.
@@ -65,20 +56,6 @@ pub const DESCRIPTORS_RESERVED_DIVISOR: u64 = 4;
 const _: () = assert!(RECEIVE_BYTES_MIN < RECEIVE_BYTES);
 const _: () = assert!(ACCEPTED_QUEUE.is_power_of_two());
 
-// Limits of connection handling (`net`).
-
-/// How often connection timeouts are checked.
-pub const NET_TICK: Duration = Duration::from_millis(250);
-/// Stalled watchers and other endless calls must in the long run leave this part (1/N) of the response memory free.
-pub const NET_UNSTALLED_PART: usize = 4;
-/// In-process gRPC calls that each serve core may have in flight on behalf of clients.
-pub(crate) const NET_LOCAL_CALLS: usize = 2 * NET_LOCAL_STREAMS;
-/// With this many in-process calls in flight, further endless ones are refused. Otherwise a lock's waiters could leave
-/// no room for its unlock.
-pub const NET_LOCAL_STREAMS: usize = 16_384;
-
-// Limits of the log core, the thread that runs raft, applies entries and writes checkpoints.
-
 /// WAL writes of this many bytes since memory was last returned to the OS are a burst. When it ends, free memory is
 /// returned again.
 pub const BURST_BYTES: u64 = 32 << 20;
@@ -89,3 +66,7 @@ pub(crate) const RETAIN_FREE_MEMORY_BUDGET_MIN: u64 = 512 << 20;
 
 /// The polls of a busy serve core that may report a socket for which nobody waits, before epoll stops watching it.
 pub(crate) const EPOLL_UNWANTED_REPORTS_MAX: u32 = 8;
+/// Maximum size of a TLS record, including encryption overhead.
+pub const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
+/// Encrypted bytes buffered ahead of the socket.
+pub(crate) const CIPHERTEXT_BYTES_MAX: usize = 64 << 10;

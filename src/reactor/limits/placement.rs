@@ -9,9 +9,9 @@ pub(crate) const FULL_CONNECTIONS: usize = 10_000;
 pub(crate) const NEW_CONNECTIONS_PER_SAMPLE: usize = 2;
 
 /// Each send adds this much to a connection's work.
-pub(crate) const SEND_WORK: usize = 4096;
+pub const SEND_WORK: usize = 4096;
 /// A connection with less work is idle, and not worth merging.
-pub(crate) const ACTIVE_WORK: usize = 2 * SEND_WORK;
+pub const ACTIVE_WORK: usize = 2 * SEND_WORK;
 /// Connections that leave a core at a time.
 pub(crate) const MOVED_CONNECTIONS_MAX: usize = 256;
 /// A connection with more calls and watches than this stays on its core, because moving them all would take too long
@@ -20,6 +20,6 @@ pub const MOVED_CALLS_MAX: usize = 10_000;
 /// The longest time for which a leaving connection is not read, so that its calls complete.
 pub const MOVE_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often a leaving connection is checked for being ready to move.
-pub(crate) const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a connection stays on a core after its arrival, or after an attempt to leave.
-pub(crate) const MOVE_INTERVAL: Duration = Duration::from_millis(500);
+pub const MOVE_INTERVAL: Duration = Duration::from_millis(500);

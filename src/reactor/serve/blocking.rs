@@ -1,7 +1,7 @@
 //! The helper threads to which an event loop offloads blocking or CPU-heavy calls: one each for short calls, long
 //! calls and TLS handshakes, and one for each lane of password hashing.
 
-use crate::reactor::roles::CpuSet;
+use crate::roles::CpuSet;
 use std::cell::{Cell, OnceCell};
 use std::io;
 use std::sync::mpsc;

@@ -1,10 +1,10 @@
 //! A serve core: a thread that serves client connections, pinned to a CPU and with its own async executor.
 
 use super::executor::AsyncTaskExecutor;
-use crate::reactor::activity::ThreadActivity;
-use crate::reactor::roles::CpuSet;
-use crate::reactor::stall;
-use crate::reactor::start::{IoDriverKind, ReactorStartError};
+use crate::activity::ThreadActivity;
+use crate::roles::CpuSet;
+use crate::stall;
+use crate::start::{IoDriverKind, ReactorStartError};
 use std::future::Future;
 use std::sync::mpsc;
 use std::thread;

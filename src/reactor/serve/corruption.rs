@@ -5,8 +5,8 @@
 
 use super::notify::Notify;
 use super::waits::run_blocking;
-use crate::reactor::disk::OpenFile;
-use ringd_base::io::corruption::Damage;
+use crate::disk::OpenFile;
+use ringd_disk::damage::Damage;
 use std::cell::RefCell;
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;

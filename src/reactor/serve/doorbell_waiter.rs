@@ -1,7 +1,7 @@
 //! Lets an async task wait for a wakeup from another thread, which arrives through a [`Doorbell`].
 
 use super::executor;
-use crate::reactor::Doorbell;
+use crate::Doorbell;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::rc::Rc;

@@ -2,12 +2,12 @@
 
 use super::notify::Notify;
 use super::{corruption, waits};
+use crate::disk::{IoProgress, OpenFile, after_read, open, read_at};
 use crate::limits::{DISK_BUSY_PAUSE, DISK_CONTINUATIONS, KERNEL_WORKER_RETRY_DELAY, PAGE_READS_IN_FLIGHT};
-use crate::reactor::disk::{IoProgress, OpenFile, after_read, open, read_at};
-use crate::reactor::stall;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::corruption::Damage;
-use ringd_base::io::disk::{DiskError, OpenMode, Operation};
+use crate::stall;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::damage::Damage;
+use ringd_disk::disk::{DiskError, OpenMode, Operation};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::Display;

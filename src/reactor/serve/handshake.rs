@@ -6,8 +6,8 @@ use super::peer_address;
 use super::session::TlsSession;
 use super::stream::SocketStream;
 use super::waits::{run_blocking, run_handshake};
-use crate::tls::{Acceptor, RevokedSerialNumbers, TlsContext, handshake_error, is_partial_hello, mask_invalid_sni};
 use bytes::{Buf, Bytes};
+use ringd_tls::{Acceptor, RevokedSerialNumbers, TlsContext, handshake_error, is_partial_hello, mask_invalid_sni};
 use rustls::{CertificateError, Connection};
 use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};
@@ -25,7 +25,7 @@ struct TlsHandshakeStepResult {
 }
 
 /// Performs the server side of a TLS handshake, after [`receive_hello`].
-pub(crate) async fn accept_tls(
+pub async fn accept_tls(
     stream: SocketStream,
     (hello, is_masked): (Bytes, bool),
     acceptor: &Arc<Acceptor>,
@@ -51,7 +51,7 @@ pub(crate) async fn accept_tls(
 }
 
 /// Receives the TLS record with the ClientHello, and masks an invalid SNI in it. Also returns whether it masked one.
-pub(crate) async fn receive_hello(stream: &SocketStream) -> io::Result<(Bytes, bool)> {
+pub async fn receive_hello(stream: &SocketStream) -> io::Result<(Bytes, bool)> {
     let mut input = Vec::new();
     // The maximum length of a TLS record bounds this loop.
     while input.is_empty() || is_partial_hello(&input) {

@@ -32,7 +32,7 @@ pub use self::corruption::next_corruption;
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader, report_corruption};
-pub(crate) use self::handshake::{accept_tls, receive_hello};
+pub use self::handshake::{accept_tls, receive_hello};
 pub use self::handshake::{connect_tls, watch_revocations};
 pub use self::notify::Notify;
 pub use self::periodic::Periodic;
@@ -42,7 +42,7 @@ pub use self::waits::{Completer, await_completion, run_blocking, run_heavy, run_
 
 use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;
-use crate::limits::flow::WAIT_MIN;
+use crate::limits::WAIT_MIN;
 use ringd_flow::{BackgroundBudget, Flow};
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -65,7 +65,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 }
 
 /// Spawns the task that reads a connection. It is scheduled in the flow that it has last [set](set_flow).
-pub(crate) fn spawn_input(task: impl Future<Output = ()> + 'static) {
+pub fn spawn_input(task: impl Future<Output = ()> + 'static) {
     executor::with(|core| core.tasks.spawn(TaskRunQueueKind::Input, Flow::default(), task));
 }
 

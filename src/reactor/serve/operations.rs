@@ -5,7 +5,7 @@
 //! even if it was cancelled.
 
 use super::driver::{IoCancelResult, IoCompletion, IoRequest, ServeIoDriver};
-use crate::reactor::{Doorbell, start};
+use crate::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;
 use std::io;

@@ -3,8 +3,8 @@
 use super::race::first_ok;
 use super::timeout;
 use crate::limits::client::{CERTIFICATE_LOOKUPS_MAX, LOOKUP_TIMEOUT};
-use crate::reactor::lookup;
-use crate::tls::CertificateHostsToResolve;
+use crate::lookup;
+use ringd_tls::CertificateHostsToResolve;
 use rustls::pki_types::CertificateDer;
 use std::io;
 use std::net::IpAddr;

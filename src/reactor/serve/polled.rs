@@ -3,9 +3,9 @@
 use super::session::TlsSession;
 use super::sockets::{receive_into_capacity, send_to};
 use crate::limits::RECEIVE_BYTES_MIN;
-use crate::reactor::socket_waits::{Readiness, SocketWait};
-use crate::tls::{RevokedSerialNumbers, serial_numbers};
+use crate::socket_waits::{Readiness, SocketWait};
 use bytes::BytesMut;
+use ringd_tls::{RevokedSerialNumbers, serial_numbers};
 use socket2::SockRef;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, SocketAddr};
@@ -133,11 +133,11 @@ impl SocketHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::Doorbell;
-    use crate::reactor::disk::{DiskOptions, DurableWriteMethod};
-    use crate::reactor::log::{DiskIoDriverKind, LogReactor};
-    use crate::reactor::test_support::has_io_uring;
-    use ringd_base::io::disk::Disk;
+    use crate::Doorbell;
+    use crate::disk::{DiskOptions, DurableWriteMethod};
+    use crate::log::{DiskIoDriverKind, LogReactor};
+    use crate::test_support::has_io_uring;
+    use ringd_disk::disk::Disk;
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
     use std::time::{Duration, Instant};

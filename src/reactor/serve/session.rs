@@ -1,10 +1,10 @@
 //! A TLS session on a connected socket, with its buffered plaintext and ciphertext.
 
 use super::sockets::{receive_from, send_to};
-use crate::limits::tls::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
-use crate::tls::handshake_error;
-use crate::tls::{RevokedSerialNumbers, serial_numbers};
+use crate::limits::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
 use bytes::Bytes;
+use ringd_tls::handshake_error;
+use ringd_tls::{RevokedSerialNumbers, serial_numbers};
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use std::cell::{OnceCell, RefCell};

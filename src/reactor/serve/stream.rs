@@ -6,14 +6,14 @@ use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to, time_since_input};
 use super::waits::ready;
 use super::{next_iteration, timeout, yield_now};
+use crate::limits::RECORD_BYTES_MAX;
 use crate::limits::client::LOOKUP_TIMEOUT;
-use crate::limits::tls::RECORD_BYTES_MAX;
 use crate::limits::{RECEIVE_BYTES, RECEIVE_BYTES_MIN};
-use crate::reactor::lookup;
-use crate::reactor::socket::{stagger, start_connect};
-use crate::tls::RevokedSerialNumbers;
+use crate::lookup;
+use crate::socket::{stagger, start_connect};
 use bytes::{Bytes, BytesMut};
 use ringd_config::values::NetAddress;
+use ringd_tls::RevokedSerialNumbers;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
 use std::cell::{Cell, RefCell};
@@ -51,7 +51,7 @@ impl DetachedSocket {
     }
 
     /// Makes it a stream of the calling thread.
-    pub(crate) fn attach(self) -> SocketStream {
+    pub fn attach(self) -> SocketStream {
         SocketStream {
             socket: Rc::new(self.socket),
             session: self.session.map(|session| Rc::new(RefCell::new(session))),
@@ -94,7 +94,7 @@ impl SocketStream {
     }
 
     /// The peer's certificate chain, leaf first.
-    pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let session = self
             .session
             .as_ref()
@@ -102,7 +102,7 @@ impl SocketStream {
         session.unwrap_or_default()
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         self.session.is_some()
     }
 
@@ -138,12 +138,12 @@ impl SocketStream {
     }
 
     /// The local address; `None` for a Unix socket or a connection that is gone.
-    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+    pub fn local_address(&self) -> Option<SocketAddr> {
         SockRef::from(&*self.socket).local_addr().ok()?.as_socket()
     }
 
     /// A lower bound on how long ago everything arrived that was received so far.
-    pub(crate) fn input_age(&self) -> Duration {
+    pub fn input_age(&self) -> Duration {
         time_since_input(&self.socket).unwrap_or_default()
     }
 
@@ -169,7 +169,7 @@ impl SocketStream {
     }
 
     /// Waits for the next byte on the socket without consuming it. Returns `None` at end of stream.
-    pub(crate) async fn peek(&self) -> io::Result<Option<u8>> {
+    pub async fn peek(&self) -> io::Result<Option<u8>> {
         loop {
             ready(&self.socket, libc::POLLIN).await?;
             match peek_from(&self.socket) {
@@ -199,12 +199,12 @@ impl SocketStream {
 
     /// Sends as much of `bytes` as the socket accepts now, or fails with `WouldBlock`. The next write must start with
     /// the unsent remainder.
-    pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.try_write_vectored(&mut [IoSlice::new(bytes)])
     }
 
     /// Like [`SocketStream::try_write`], for the concatenation of `parts`, which it may modify.
-    pub(crate) fn try_write_vectored(&self, parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
+    pub fn try_write_vectored(&self, parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
         match &self.session {
             None => send_to(&self.socket, parts),
             Some(session) => session.borrow_mut().write(&self.socket, parts),
@@ -222,7 +222,7 @@ impl SocketStream {
     }
 
     /// Sends all of `bytes`.
-    pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
+    pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let written = self.write(bytes).await?;
             if written == 0 {
@@ -234,7 +234,7 @@ impl SocketStream {
     }
 
     /// Whether `self` and `other` are the same socket.
-    pub(crate) fn is_same(&self, other: &SocketStream) -> bool {
+    pub fn is_same(&self, other: &SocketStream) -> bool {
         Rc::ptr_eq(&self.socket, &other.socket)
     }
 

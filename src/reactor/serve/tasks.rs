@@ -3,7 +3,7 @@
 //! A task is polled only when it is runnable ("due"): newly spawned, or woken since its last poll. Wakers work on any
 //! thread. On the task's own thread they enqueue it directly; elsewhere they send its key to that thread and wake it.
 
-use crate::reactor::Doorbell;
+use crate::Doorbell;
 use ringd_flow::{FairQueue, Flow};
 use slab::Slab;
 use std::cell::{Cell, OnceCell, RefCell};

@@ -54,7 +54,7 @@ impl std::error::Error for Status {}
 impl Status {
     /// Rejects a response that is too long for the 32-bit length of a gRPC message, with etcd's limit and error.
     pub fn check_send_length(length: usize) -> Result<(), Status> {
-        let max = ringd_base::limits::GRPC_SEND_BYTES_MAX;
+        let max = ringd_wire_format::GRPC_SEND_BYTES_MAX;
         if length <= max {
             return Ok(());
         }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::limits::HTTP_CONNECTION_WINDOW;
 use crate::limits::{HTTP_HEADER_LIST_BYTES, HTTP_PAUSE_MAX, HTTP_STALL_SECONDS, HTTP_STREAM_WINDOW};
-use ringd_base::limits::HTTP_CONNECTION_WINDOW;
 
 /// Settings of a server's HTTP/2 connections.
 #[derive(Clone, Debug, PartialEq, Eq)]

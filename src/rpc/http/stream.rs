@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::output::ZeroCopyPayloads;
 use crate::limits::{HTTP_ORDINARY_HEADER_BYTES, HTTP_SHARED_BYTES_MIN};
 use bytes::{Buf, Bytes};
-use ringd_base::io::ordered_slab::OrderedSlab;
+use ringd_memory::ordered_slab::OrderedSlab;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use super::flow::{ReceiveWindow, SendWindow};

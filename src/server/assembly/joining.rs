@@ -3,14 +3,14 @@
 
 use super::requests;
 use super::shared::Assembly;
-use crate::server::{ServerError, bootstrap};
-use ringd_base::io::file_system::FileSystem;
-use ringd_engine::assembly::plan::JoiningStep;
-use ringd_engine::assembly::presence::{JoiningMember, Presence};
-use ringd_engine::consensus::replica::Identity;
-use ringd_engine::log_core::boot::{BootOptions, backup};
-use ringd_runtime::backup_hash;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use crate::{ServerError, bootstrap};
+use ringd_conversion::backup_hash;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::assembly::plan::JoiningStep;
+use ringd_log_core::assembly::presence::{JoiningMember, Presence};
+use ringd_log_core::boot::{BootOptions, backup};
+use ringd_log_core::consensus::replica::Identity;
+use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::members::Member;
 use std::time::Duration;
 

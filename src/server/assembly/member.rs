@@ -3,20 +3,20 @@
 
 use super::requests;
 use super::shared::Assembly;
-use crate::server::{MainThreadEvent, ServerError};
-use ringd_base::io::disk::DiskError;
-use ringd_base::io::file_system::FileSystem;
-use ringd_engine::assembly::plan::MemberStep;
-use ringd_engine::assembly::presence::{MemberReport, Presence};
-use ringd_engine::assembly::volume::SetAside;
-use ringd_engine::log_core::core::FatalError;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use crate::{MainThreadEvent, ServerError};
+use ringd_disk::disk::DiskError;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::assembly::plan::MemberStep;
+use ringd_log_core::assembly::presence::{MemberReport, Presence};
+use ringd_log_core::assembly::volume::SetAside;
+use ringd_log_core::core::FatalError;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_reactor::disk::OsFileSystem;
 use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
 /// Starts the thread. It sends `MainThreadEvent::Stop` if the member must leave its cluster or restart.
-pub(in crate::server) fn watch(
+pub(crate) fn watch(
     assembly: Arc<Assembly>,
     raft_status: Arc<SharedRaftStatus>,
     events: mpsc::Sender<MainThreadEvent>,

@@ -1,4 +1,4 @@
-//! The I/O of `--initial-cluster-state=auto`. [`ringd_engine::assembly`] explains the mechanism and decides each step.
+//! The I/O of `--initial-cluster-state=auto`. [`ringd_log_core::assembly`] explains the mechanism and decides each step.
 //!
 //! * `joining` loops until a member without data has bootstrapped a cluster or was added to one. It runs before the
 //!   cores start, while the startup listener sends the `responses`.
@@ -16,13 +16,13 @@ mod shared;
 use super::bootstrap::MemberBootstrapPlan;
 use super::resources::listen;
 use super::{MainThreadEvent, ServerError, system};
-use crate::peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
-use ringd_base::io::file_system::FileSystem;
-use ringd_engine::assembly::presence::Presence;
-use ringd_engine::assembly::volume::{SetAside, VolumeContents};
-use ringd_engine::log_core::boot::BootOptions;
-use ringd_engine::log_core::core::FatalError;
-use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_disk::file_system::FileSystem;
+use ringd_log_core::assembly::presence::Presence;
+use ringd_log_core::assembly::volume::{SetAside, VolumeContents};
+use ringd_log_core::boot::BootOptions;
+use ringd_log_core::core::FatalError;
+use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
+use ringd_reactor::disk::OsFileSystem;
 use std::sync::{Arc, mpsc};
 
 pub(crate) use joining::CreateClusterError;

@@ -4,15 +4,15 @@
 //! and takes none of a serve core's connections, which the addresses that an unknown peer gives could tie up.
 
 use super::shared::Assembly;
-use crate::api::assembly::{JoinRequest, NEEDS_PASSWORD, PATH};
-use crate::api::auth::join_proof::Challenge;
 use crate::limits::MEMBER_LIST_TIMEOUT;
-use crate::limits::assembly::PRESENCE_BYTES_MAX;
+use crate::limits::PRESENCE_BYTES_MAX;
 use crate::limits::client::JOIN_TIMEOUT;
-use crate::limits::transport::URLS_MAX;
-use crate::peers::startup::client::{StartupRequest, StartupRequestError};
-use crate::peers::transport::identity::field::{FROM, PEER_URLS};
-use ringd_engine::assembly::presence::{Applicant, Presence, Seat};
+use ringd_api::assembly::{JoinRequest, NEEDS_PASSWORD, PATH};
+use ringd_api::auth::join_proof::Challenge;
+use ringd_log_core::assembly::presence::{Applicant, Presence, Seat};
+use ringd_peers::limits::transport::URLS_MAX;
+use ringd_peers::startup::client::{StartupRequest, StartupRequestError};
+use ringd_peers::transport::identity::field::{FROM, PEER_URLS};
 use std::{io, thread};
 
 /// Why a peer has not responded.

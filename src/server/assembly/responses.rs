@@ -5,12 +5,12 @@
 //! member that had this address as down.
 
 use super::shared::{Assembly, STARTING};
-use crate::api::assembly::PATH;
-use crate::api::http::response::ListenerRole;
-use crate::api::http::{access, waiting_response};
-use crate::peers::startup::listener::{Responder, StartupPolicy};
-use crate::server::resources::{ListenerKind, listener_kinds};
-use ringd_engine::assembly::presence::Presence;
+use crate::resources::{ListenerKind, listener_kinds};
+use ringd_api::assembly::PATH;
+use ringd_api::http::response::ListenerRole;
+use ringd_api::http::{access, waiting_response};
+use ringd_log_core::assembly::presence::Presence;
+use ringd_peers::startup::listener::{Responder, StartupPolicy};
 use ringd_rpc::http::http1::Request;
 use std::sync::Arc;
 

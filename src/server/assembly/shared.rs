@@ -1,13 +1,13 @@
 //! The state that the threads of `--initial-cluster-state=auto` share.
 
-use crate::api::assembly::AssemblyStatus;
-use crate::peers::startup::client::StartupClient;
-use crate::server::security::TlsContexts;
+use crate::security::TlsContexts;
+use ringd_api::assembly::AssemblyStatus;
 use ringd_config::security::TlsSettings;
 use ringd_config::{Config, DirectoryConfig};
-use ringd_engine::assembly::known_peers::KnownPeers;
-use ringd_engine::assembly::presence::{BootstrapFlags, Presence, Seat};
-use ringd_engine::assembly::volume::MemberVolume;
+use ringd_log_core::assembly::known_peers::KnownPeers;
+use ringd_log_core::assembly::presence::{BootstrapFlags, Presence, Seat};
+use ringd_log_core::assembly::volume::MemberVolume;
+use ringd_peers::startup::client::StartupClient;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! The thread that compresses a checkpoint's values and builds their pages, so that the log core only writes the pages.
 
 use crate::limits::{CHECKPOINT_PAUSE_MAX, CHECKPOINT_YIELD_TIME_MAX};
-use ringd_engine::log_core::core::{CheckpointJob, CheckpointJobResult, CheckpointPace, FatalError, LogCore};
-use ringd_runtime::reactor::{Doorbell, roles, time_slice};
+use ringd_log_core::core::{CheckpointJob, CheckpointJobResult, CheckpointPace, FatalError, LogCore};
+use ringd_reactor::{Doorbell, roles, time_slice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};

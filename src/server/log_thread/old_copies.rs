@@ -5,12 +5,12 @@
 //! the copies, and neither does an export. They stay for the operator until the next compaction, because before that
 //! the member's own history has the deleted values too.
 
-use ringd_engine::conversion::superseded_directories;
-use ringd_engine::log_core::boot::BootOptions;
-use ringd_engine::log_core::boot::directory::{CORRUPT_FILE, snap_directory};
-use ringd_engine::log_core::core::LogCore;
-use ringd_runtime::reactor::disk::OsFileSystem;
-use ringd_runtime::reactor::roles::CpuSet;
+use ringd_conversion::superseded_directories;
+use ringd_log_core::boot::BootOptions;
+use ringd_log_core::boot::directory::{CORRUPT_FILE, snap_directory};
+use ringd_log_core::core::LogCore;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::roles::CpuSet;
 use ringd_storage::wal::{CORRUPT_SUFFIX, SegmentName};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,15 +1,16 @@
 //! The log core's side of the peer transport: the streams that it drives itself, and the mailboxes for everything else.
 
-use crate::limits::{LOG_REQUESTS_PER_ITERATION, PEER_LANE, PEER_MAILBOX};
-use crate::peers::link::PeerInput;
-use crate::peers::transport::counters::TransportMetrics;
-use crate::peers::transport::streams::PeerStreams;
+use crate::limits::{LOG_REQUESTS_PER_ITERATION, PEER_MAILBOX};
 use raft::eraftpb::MessageType;
-use ringd_engine::log_core::FollowedLeader;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::peer_protocol::messages::{TransportCommand, TransportEvent};
-use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
-use ringd_runtime::reactor::socket_waits::SocketWaits;
+use ringd_log_core::FollowedLeader;
+use ringd_log_core::core::LogCore;
+use ringd_log_core::peer_protocol::messages::{TransportCommand, TransportEvent};
+use ringd_peers::limits::PEER_LANE;
+use ringd_peers::link::PeerInput;
+use ringd_peers::transport::counters::TransportMetrics;
+use ringd_peers::transport::streams::PeerStreams;
+use ringd_reactor::mailbox::{Receiver, SendError, Sender};
+use ringd_reactor::socket_waits::SocketWaits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! The log core's side of its mailboxes to the serve cores.
 
 use crate::limits::LOG_REQUESTS_PER_ITERATION;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
-use ringd_runtime::reactor::mailbox::{Receiver, ReservedMailboxSlot, Sender};
+use ringd_log_core::core::LogCore;
+use ringd_log_core::mailbox::messages::{Reply, Request};
+use ringd_reactor::mailbox::{Receiver, ReservedMailboxSlot, Sender};
 use std::time::Duration;
 
 /// The index of the queue for replies in a mailbox from the log core to a serve core.

@@ -1,8 +1,8 @@
 //! The thread that records how far the WAL is durable (`wal::durable_end`), so that the log core never waits for it.
 
 use crossbeam_utils::atomic::AtomicCell;
-use ringd_engine::log_core::boot::BootOptions;
-use ringd_runtime::reactor::roles::CpuSet;
+use ringd_log_core::boot::BootOptions;
+use ringd_reactor::roles::CpuSet;
 use ringd_storage::wal::DurableEnd;
 use std::fs::File;
 use std::io;

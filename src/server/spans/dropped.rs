@@ -1,8 +1,8 @@
 //! Counts and logs the spans that do not reach the collector.
 
-use crate::server::unary_call::CallError;
+use crate::unary_call::CallError;
 use ringd_config::values::NetAddress;
-use ringd_runtime::reactor::mailbox::MailboxStatsProbe;
+use ringd_reactor::mailbox::MailboxStatsProbe;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 

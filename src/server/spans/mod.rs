@@ -6,15 +6,15 @@
 mod dropped;
 
 use self::dropped::DroppedTraceSpanCounter;
-use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
-use crate::limits::spans::{SPAN_MESSAGE_BYTES_MAX, SPANS_MAILBOX, SPANS_PER_WAKEUP, SPANS_REQUEST_BYTES};
-use crate::server::unary_call::{CallError, CallTimeouts, UnaryClient};
+use crate::unary_call::{CallError, CallTimeouts, UnaryClient};
 use prost::Message;
+use ringd_api::core::observers::spans::{Span, SpanContext, Tracer};
+use ringd_api::limits::spans::{SPAN_MESSAGE_BYTES_MAX, SPANS_MAILBOX, SPANS_PER_WAKEUP, SPANS_REQUEST_BYTES};
 use ringd_config::distributed_tracing::DistributedTracing;
 use ringd_proto::otlp::{self, KeyValue, Value};
+use ringd_reactor::Doorbell;
+use ringd_reactor::mailbox::{Receiver, mailbox};
 use ringd_rpc::grpc::Code;
-use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -268,10 +268,10 @@ fn status(code: Code, message: &str) -> otlp::Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::method::Method;
-    use crate::limits::spans::SPAN_STATE_BYTES_MAX;
+    use ringd_api::limits::spans::SPAN_STATE_BYTES_MAX;
+    use ringd_api::method::Method;
     use ringd_config::values::NetAddress;
-    use ringd_runtime::reactor::mailbox::Sender;
+    use ringd_reactor::mailbox::Sender;
     use std::net::TcpListener;
 
     fn span(code: Code, parent: Option<[u8; 8]>) -> Span {

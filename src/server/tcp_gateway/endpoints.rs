@@ -4,9 +4,9 @@ use super::flags::GatewayConfig;
 use crate::limits::tcp_gateway::DIAL_TIMEOUT;
 use ringd_config::security::{FilePathWithFlag, TlsProtocolSettings, TlsSettings, TlsVersion};
 use ringd_config::values::NetAddress;
-use ringd_runtime::blocking::Connection;
-use ringd_runtime::reactor::lookup::dns::{Resolver, SrvRecord};
-use ringd_runtime::tls::TlsContext;
+use ringd_reactor::blocking::Connection;
+use ringd_reactor::lookup::dns::{Resolver, SrvRecord};
+use ringd_tls::TlsContext;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::time::Instant;
@@ -178,7 +178,7 @@ fn tls_settings(config: &GatewayConfig) -> TlsSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd_runtime::reactor::lookup::dns::fixtures::serve;
+    use ringd_reactor::lookup::dns::fixtures::serve;
 
     /// The endpoints in the order in which a connection would try them.
     fn order(resolver: &Resolver, flags: &str) -> Vec<String> {

@@ -1,10 +1,10 @@
 //! The client side of a blocking HTTP/2 connection that carries one call at a time. Unneeded frames are skipped.
 
 use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
+use ringd_reactor::blocking::Connection;
 use ringd_rpc::http::HeaderList;
 use ringd_rpc::http::frame::{ErrorCode, FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
 use ringd_rpc::http::hpack::Decoder;
-use ringd_runtime::blocking::Connection;
 use std::io::{self, Read, Write};
 use std::time::Instant;
 

@@ -8,10 +8,10 @@ mod tests;
 
 use self::connection::{Http2Connection, UnaryResponse};
 use prost::Message;
-use ringd_base::bounded;
 use ringd_config::values::NetAddress;
-use ringd_runtime::blocking::Connection;
-use ringd_runtime::tls::TlsContext;
+use ringd_reactor::blocking::Connection;
+use ringd_tls::TlsContext;
+use ringd_wire_format::bounded;
 use std::io;
 use std::time::{Duration, Instant};
 

@@ -3,8 +3,8 @@
 use crate::fields::{self, Malformed};
 use bytes::Bytes;
 use prost::encoding::{bytes as bytes_field, message};
-use ringd_base::protobuf::Value;
 use ringd_proto::authpb::{Permission, Role, User};
+use ringd_wire_format::protobuf::Value;
 
 /// A well-formed `authpb.Role`. Roles stay encoded, so they take no more memory than in the log, and clones share it.
 #[derive(Clone, Debug, PartialEq, Eq)]

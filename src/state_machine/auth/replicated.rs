@@ -6,9 +6,9 @@ use crate::fields::{self, Malformed};
 use crate::limits::APPLY_BYTES_PER_COST;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use bytes::Bytes;
-use ringd_base::protobuf::Value;
 use ringd_proto::authpb::User;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
+use ringd_wire_format::protobuf::Value;
 use std::collections::BTreeMap;
 
 /// A `ringdpb.AccountSet`, as far as it has been read. It keeps the last user and role of each name.

@@ -4,8 +4,8 @@
 //! byte that no UTF-8 contains, and the name's digest. The value always has the whole name.
 
 use prost::Message;
-use ringd_base::bounded;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
+use ringd_wire_format::bounded;
 use sha1::{Digest, Sha1};
 
 const SEPARATOR: u8 = 0xff;

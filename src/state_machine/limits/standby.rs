@@ -21,3 +21,6 @@ pub(crate) const STANDBY_SILENCE_MAX: std::time::Duration = std::time::Duration:
 
 const _: () = assert!(STANDBY_NUMBER_MAX < super::RESTORE_REVISION_MAX);
 const _: () = assert!(STANDBY_CHANGES_BYTES_MAX <= VALUE_MAX_BYTES);
+
+/// The most bytes of changes in one of a replicator's batches, unless `--max-request-bytes` allows less.
+pub const STANDBY_BATCH_BYTES: usize = 1 << 20;

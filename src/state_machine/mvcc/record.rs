@@ -5,9 +5,9 @@
 //! stored value holds the key alone.
 
 use bytes::BufMut;
-use ringd_base::protobuf::take_bytes;
-use ringd_base::varint::{put_varint, take_varint, varint_length};
 use ringd_storage::pages::{BorrowedKeyVersion, KeyVersionHeader};
+use ringd_wire_format::protobuf::take_bytes;
+use ringd_wire_format::varint::{put_varint, take_varint, varint_length};
 
 /// The fields of an `mvccpb.KeyValue`, borrowed from its encoded bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

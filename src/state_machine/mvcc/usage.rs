@@ -2,9 +2,9 @@
 
 use crate::limits::{USAGE_KEY_BYTES_MAX, USAGE_KEYS_MAX, USAGE_PREFIXES_MAX};
 use bytes::Bytes;
-use ringd_base::limits::PREFIX_DEPTH_MAX;
-use ringd_base::metrics::{HeavyHitters, WeightedTableRow};
-use ringd_proto::keys::{prefixes, truncated};
+use ringd_keys::PREFIX_DEPTH_MAX;
+use ringd_keys::{prefixes, truncated};
+use ringd_metrics::{HeavyHitters, WeightedTableRow};
 use ringd_proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
 
 /// The approximate size of a stored record without its key and value.

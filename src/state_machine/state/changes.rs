@@ -23,10 +23,10 @@ use crate::state::lease::{self, Lessor, LessorConfig};
 use crate::state::members::Members;
 use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::standby::StandbyTracker;
-use ringd_base::bounded;
-use ringd_base::io::corruption::REMEDY;
 use ringd_proto::etcdserverpb::AlarmMember;
 use ringd_storage::pages::{Root, TreeId};
+use ringd_storage::remedy::REMEDY;
+use ringd_wire_format::bounded;
 
 /// A put or delete of one key in a metadata tree of the page store, such as the leases or members.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Combinable CRC-32C: computes the checksum of a long byte sequence from the checksums and lengths of its parts, like
 //! zlib's `crc32_combine`, so that unchanged parts need not be read again.
 
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::crc::crc32c_append;
 
 /// The CRC-32C polynomial. Like all polynomials in this file, it has the coefficient of x^0 in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;

@@ -11,7 +11,7 @@ use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::revision::Revision;
 use crate::state::error::StateError;
 use crate::state::range::ReadableRevisions;
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::crc::crc32c_append;
 use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 

@@ -3,10 +3,10 @@
 //! store, and skips all other v2 requests.
 
 use crate::state::members::{Member, Members, json};
-use ringd_base::protobuf::take_bytes;
-use ringd_base::varint::take_varint;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ringd_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use ringd_wire_format::protobuf::take_bytes;
+use ringd_wire_format::varint::take_varint;
 use serde::Deserialize;
 use serde_json::{Map, Value, json as object};
 use std::collections::{BTreeMap, BTreeSet};

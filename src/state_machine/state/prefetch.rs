@@ -2,8 +2,8 @@
 //!
 //! The result is only a hint. A malformed request has no key here and is rejected later, when it is decoded.
 
-use ringd_base::protobuf::{Value, take_field};
 use ringd_proto::delta::{DeltaEntry, is_delta};
+use ringd_wire_format::protobuf::{Value, take_field};
 use std::ops::RangeInclusive;
 
 /// Field numbers of `InternalRaftRequest`. `delete_range` is field 5, between `put` and `txn`.

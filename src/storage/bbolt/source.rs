@@ -1,8 +1,8 @@
 //! The sources from which the bbolt reader gets a file's bytes.
 
 use crate::limits::bbolt::READ_AHEAD_BYTES_MAX;
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, DiskOpOutcome, FileId, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, DiskOpOutcome, FileId, Operation};
 use std::io;
 
 /// The bytes of a bbolt file, readable at any offset.

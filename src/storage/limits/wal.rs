@@ -1,7 +1,6 @@
 //! Limits for the write-ahead log (WAL).
 
-use ringd_base::limits::WAL_SPARE_BUFFER_BYTES_MAX;
-use ringd_base::limits::{WAL_SLOW_BATCH_BYTES_MAX, WAL_SLOW_BATCH_BYTES_MIN};
+use std::time::Duration;
 
 /// The length of the newest segment's file, and the largest capacity of a segment. Same as etcd.
 pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
@@ -22,6 +21,15 @@ pub(crate) const WAL_LARGE_BATCH_BYTES: u64 = 192 << 10;
 pub const WAL_READ_BACK_BYTES: u64 = 1 << 20;
 /// A larger WAL segment file is rejected: neither ringd nor etcd writes one.
 pub const WAL_SEGMENT_READ_BYTES_MAX: u64 = 1 << 30;
+/// The lowest limit that the memory budget may choose for a WAL batch that follows a slow write.
+pub const WAL_SLOW_BATCH_BYTES_MIN: usize = 3 << 20;
+/// The highest limit that the memory budget may choose for such a batch. Recovery relies on this bound, so it must
+/// never be lowered.
+pub const WAL_SLOW_BATCH_BYTES_MAX: usize = 32 << 20;
+/// A WAL write that takes this long is slow. The sync then limits the rate, so the next batch may be larger.
+pub const WAL_SLOW_WRITE_TIME: Duration = Duration::from_millis(100);
+/// Buffers of written WAL batches are kept for reuse up to this size.
+pub const WAL_SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
 
 const _: () = assert!(WAL_SEGMENT_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_PIECE_BYTES.is_multiple_of(4096) && WAL_READ_BYTES.is_multiple_of(4096));

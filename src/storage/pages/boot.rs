@@ -14,8 +14,8 @@ use super::record::{KeyVersionHeader, ParsedKeyVersion, not_a_record, parse};
 use super::root::Root;
 use super::store::{PageStore, read_outcome};
 use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_READ_BYTES, PAGE_BYTES};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskError, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskError, Operation};
 use std::cell::Cell;
 use std::collections::VecDeque;
 

@@ -3,8 +3,8 @@
 use super::meta::MetaPageDefect;
 use super::page::{Corrupt, TreeId};
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES};
-use ringd_base::io::corruption::REMEDY;
-use ringd_base::io::disk::DiskError;
+use crate::remedy::REMEDY;
+use ringd_disk::disk::DiskError;
 use std::path::PathBuf;
 
 /// A fatal error: the store cannot be opened or used any more. The operation must not be retried on the same store.

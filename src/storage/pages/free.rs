@@ -18,7 +18,7 @@
 use super::page::FIRST_DATA_PAGE;
 use super::runs::PageRangeSet;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, RESERVE_PAGES};
-use ringd_base::varint::{put_varint, take_varint};
+use ringd_wire_format::varint::{put_varint, take_varint};
 use std::ops::Range;
 
 /// Page numbers are 32-bit, which limits the file to 32 TiB.

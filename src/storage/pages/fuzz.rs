@@ -13,8 +13,8 @@ use super::record::parse;
 use super::store::{Options, PageStore};
 use super::stream::PageStreamVerifier;
 use crate::limits::pages::PAGE_BYTES;
-use ringd_base::io::disk::{Disk, DiskOpOutcome, OpenMode, Operation};
-use ringd_base::io::memory::MemoryDisk;
+use ringd_disk::disk::{Disk, DiskOpOutcome, OpenMode, Operation};
+use ringd_disk::memory::MemoryDisk;
 use std::path::Path;
 
 /// Opens the bytes as a page file and reads everything reachable. Returns whether the file was accepted.
@@ -24,7 +24,7 @@ pub fn file(bytes: &[u8]) -> bool {
     let Ok((file, _)) = disk.open(path, OpenMode::CreateNew) else {
         return false;
     };
-    let mut buffer = ringd_base::io::buffer::AlignedBuffer::zeroed(bytes.len().max(1));
+    let mut buffer = ringd_disk::buffer::AlignedBuffer::zeroed(bytes.len().max(1));
     buffer[..bytes.len()].copy_from_slice(bytes);
     if !matches!(
         disk.call(Operation::Write {

@@ -13,8 +13,8 @@ use super::node::Node;
 use super::page::{ExtentRef, PageAddress, StoredPageKind, TreeId, pages_for};
 use super::resident::SharedResidentPages;
 use crate::limits::pages::{CATCH_UP_WRITING_BYTES, CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::crc::{crc32c, crc32c_append};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::crc::{crc32c, crc32c_append};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 
 use super::codec::{take_u32, take_u64};
 use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES, READ_BLOCK_BYTES};
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 use std::fmt;
 use std::ops::Range;
 

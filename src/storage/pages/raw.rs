@@ -9,7 +9,7 @@ use super::node::{LeafEntry, Node};
 use super::page::{NodeRef, PageAddress, TREE_COUNT};
 use super::record::{KeyVersionHeader, ParsedKeyVersion, parse};
 use super::root::StateMachineMetadata;
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 use std::ops::Range;
 
 /// The size of a meta page's sectors, each of which starts with the checksum of its other bytes.

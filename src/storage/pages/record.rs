@@ -34,7 +34,7 @@ use crate::limits::pages::{
     DECODE_PREFETCH_LINES, DECODE_SPARE_BUFFERS, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, VALUE_MAX_BYTES,
 };
 use bytes::Bytes;
-use ringd_base::varint::{put_varint, take_varint};
+use ringd_wire_format::varint::{put_varint, take_varint};
 use std::cell::RefCell;
 
 /// The largest buffer for a decompressed value that a thread keeps for reuse.

@@ -18,7 +18,7 @@ use super::root::TreeRef;
 use crate::limits::pages::{
     EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES, SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART,
 };
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 
 /// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
 const COMPRESS_UNIT_BYTES: usize = 64 << 10;

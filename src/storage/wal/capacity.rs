@@ -16,7 +16,7 @@
 //! * after a restart: the end of the records, rounded up to 4 MiB.
 
 use super::Options;
-use ringd_base::io::buffer::ALIGNMENT;
+use ringd_disk::buffer::ALIGNMENT;
 use std::time::Duration;
 
 /// The count of recently written bytes loses this part (1/N) every second.

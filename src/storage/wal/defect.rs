@@ -1,7 +1,7 @@
 //! The ways in which the bytes of a segment can be invalid.
 
 use super::record::{Metadata, RecordKind};
-use ringd_base::protobuf::ProtobufError;
+use ringd_wire_format::protobuf::ProtobufError;
 
 /// Why the valid records of a segment end at a frame. Recovery decides separately whether a torn write explains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -12,9 +12,9 @@
 
 use super::frame::BatchMarkerSecret;
 use super::record::HardState;
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::crc::crc32c;
-use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::crc::crc32c;
+use ringd_disk::disk::{Disk, OpenMode, Operation};
 use std::path::Path;
 
 /// The name of the file in `member/snap`.

@@ -1,8 +1,8 @@
 //! WAL errors.
 
 use super::defect::FrameDefect;
-use ringd_base::io::corruption::WAL_REMEDY;
-use ringd_base::io::disk::DiskError;
+use crate::remedy::WAL_REMEDY;
+use ringd_disk::disk::DiskError;
 use std::fmt;
 use std::path::PathBuf;
 

@@ -26,9 +26,9 @@
 
 use super::defect::FrameDefect;
 use super::record::{RawRecord, RecordKind};
-use ringd_base::io::buffer::is_zero;
-use ringd_base::io::crc::{crc32c, crc32c_append};
-use ringd_base::varint::varint_length;
+use ringd_disk::buffer::is_zero;
+use ringd_disk::crc::{crc32c, crc32c_append};
+use ringd_wire_format::varint::varint_length;
 
 /// Size of the length field that precedes each WAL record.
 pub const FRAME_HEADER: usize = 8;

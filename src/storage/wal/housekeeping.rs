@@ -9,7 +9,7 @@
 
 use super::Error;
 use super::segment::SegmentName;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -25,7 +25,7 @@
 //!
 //! # Phases
 //!
-//! The [`Writer`] is a state machine that submits operations to a [`ringd_base::io::disk::Disk`] and never blocks. The
+//! The [`Writer`] is a state machine that submits operations to a [`ringd_disk::disk::Disk`] and never blocks. The
 //! engine drives the writer from `consensus::replica`, and during startup from `consensus::start`, which passes a
 //! constant time and ignores [`Writer::deadline`]. The writer never delays a batch to collect more appends. Only the
 //! engine holds entries back, while CPU time is short (`log_core::requests::round_pacer`).

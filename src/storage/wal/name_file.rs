@@ -1,6 +1,6 @@
 //! An empty file whose name is its content. A rename changes it atomically, and no corrupt data block can alter it.
 
-use ringd_base::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use super::record::{Entry, HardState, Metadata, RecordKind, Snapshot};
 use super::recovery::{WalRecordPayload, decode_payload};
 use super::segment::{HEAD_MAX, SegmentByteChunk, SegmentName, SegmentScanner, scan, write_head};
 use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
-use ringd_base::io::buffer::ALIGNMENT;
+use ringd_disk::buffer::ALIGNMENT;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::io::{self, Read, Write};

@@ -17,8 +17,8 @@
 
 use super::{Error, Options};
 use crate::limits::{WAL_LARGE_BATCH_BYTES, WAL_PIECE_BYTES};
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -11,9 +11,9 @@ use super::frame::{FrameReadResult, read_frame};
 use super::record::{Entry, RecordKind};
 use super::segment::{FramePosition, SegmentName};
 use crate::limits::WAL_READ_BACK_BYTES;
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::crc::crc32c_append;
-use ringd_base::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::crc::crc32c_append;
+use ringd_disk::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 

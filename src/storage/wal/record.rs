@@ -15,9 +15,9 @@
 //! * 5 snapshot: `walpb.Snapshot`: `index` = 1, `term` = 2 always written, `conf_state` = 3 whenever index > 0.
 
 use bytes::Bytes;
-use ringd_base::limits::DELTA_TAG;
-use ringd_base::protobuf::{Fields, ProtobufError, Value};
-use ringd_base::varint::put_varint;
+use ringd_wire_format::DELTA_TAG;
+use ringd_wire_format::protobuf::{Fields, ProtobufError, Value};
+use ringd_wire_format::varint::put_varint;
 
 /// The type field of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

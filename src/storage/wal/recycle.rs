@@ -11,8 +11,8 @@ use super::frame::{BatchMarkerSecret, FrameWriter, SECTOR};
 use super::record::{ConfState, HardState, Metadata, RecordKind, Snapshot};
 use super::segment::{ActiveSegment, write_head};
 use crate::limits::WAL_PIECE_BYTES;
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{DiskOpOutcome, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{DiskOpOutcome, Operation};
 
 /// The most data that a snapshot record may have, to share a sector with the header and the start of the padding.
 const SNAPSHOT_BYTES_MAX: usize = 256;

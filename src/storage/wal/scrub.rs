@@ -10,7 +10,7 @@ use super::segment::{FramePosition, SegmentByteChunk, SegmentName, SegmentScanne
 use super::writer::DurableSegments;
 use crate::limits::WAL_SEGMENT_READ_BYTES_MAX;
 use crate::limits::{SCRUB_FAILED_READS, SCRUB_STEP_BYTES};
-use ringd_base::io::buffer::{ALIGNMENT, is_zero};
+use ringd_disk::buffer::{ALIGNMENT, is_zero};
 use std::ops::Range;
 
 /// The result of [`WalScrubber::step`].

@@ -25,9 +25,9 @@ use super::frame::{
     is_mark, is_torn, read_frame,
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
-use ringd_base::io::buffer::{ALIGNMENT, is_zero};
-use ringd_base::io::crc::crc32c_append;
-use ringd_base::io::disk::FileId;
+use ringd_disk::buffer::{ALIGNMENT, is_zero};
+use ringd_disk::crc::crc32c_append;
+use ringd_disk::disk::FileId;
 use std::time::Duration;
 
 /// The file name extension of WAL segments.

@@ -10,7 +10,7 @@
 
 use super::name_file::NameFile;
 use super::record::Metadata;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::path::Path;
 
 const PREFIX: &str = "term-";

@@ -21,8 +21,8 @@ use super::name_file::NameFile;
 use super::record::{Metadata, RecordKind};
 use super::segment::{ActiveSegment, SegmentName, SegmentScanResult, scan};
 use super::term_file::{StoredTerm, TermFileWriter};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 

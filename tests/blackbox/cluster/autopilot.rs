@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::ringdpb::{MemberRolesRequest, MemberRolesResponse, member_role::Role};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::ringdpb::member_role::Role;
+use ringd_proto::ringdpb::{MemberRolesRequest, MemberRolesResponse};
 
 use support::cluster::LOOSE;
 use support::{

@@ -3,8 +3,8 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use ringd::log_core::boot::directory::PARTIAL_FILE;
-use ringd::proto::etcdserverpb as pb;
+use ringd_log_core::boot::directory::PARTIAL_FILE;
+use ringd_proto::etcdserverpb as pb;
 use tokio::time::{sleep, timeout};
 
 use crate::repair;

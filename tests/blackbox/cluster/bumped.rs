@@ -1,7 +1,7 @@
 //! The revision of a restored cluster, and the marker record of a bump, which etcd hashes for ever after.
 
-use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
+use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use std::fs;
 use std::path::Path;
 use support::bump::{BUMP, restore, restore_with_only, save};

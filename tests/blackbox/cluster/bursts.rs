@@ -1,7 +1,7 @@
 //! Bursts that exceed a bound on concurrency wait for their turn, and those that are given up cost no work.
 
 use futures::future::join_all;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use support::etcd;

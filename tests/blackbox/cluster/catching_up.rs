@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd::api::method::{Method, Permission};
-use ringd::proto::etcdserverpb as pb;
+use ringd_api::method::{Method, Permission};
+use ringd_proto::etcdserverpb as pb;
 
 use crate::backup::harness::{output, ringctl};
 use support::cluster::LOOSE;

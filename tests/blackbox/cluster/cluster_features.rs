@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -1,6 +1,6 @@
 //! etcd continues a key's history from a database that ringd has made right after a compaction.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use crate::autopilot::{arguments, start};
 use support::{

@@ -1,7 +1,8 @@
 //! Import and export of one member of an etcd cluster.
 
 use futures::StreamExt;
-use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use std::fs;
 use std::io::Read;
 use support::cluster::Cluster;

@@ -2,7 +2,7 @@
 
 use crate::autopilot::{add_member, start};
 use rand::{SeedableRng, seq::SliceRandom};
-use ringd::proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::request_op::Request;
 use std::path::Path;
 use support::{
     block_on,

@@ -1,6 +1,6 @@
 //! Without self-repair, a member with a corrupt page raises its alarm and does not keep the others from catching up.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::cluster::Cluster;
 use support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};
 use support::grpc::Channel;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ringd::io::disk::{Disk, DiskCompletion};
-use ringd::proto::etcdserverpb as pb;
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
-use ringd::wal::{self, Entry, HardState};
+use ringd_disk::disk::{Disk, DiskCompletion};
+use ringd_proto::etcdserverpb as pb;
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_storage::wal::{self, Entry, HardState};
 
 use support::{
     block_on,

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 
 use crate::autopilot::{arguments, start};
 use support::{

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
-use ringd::state::delta::{DeltaEncoder, GuardedPut};
+use ringd_proto::etcdserverpb as pb;
+use ringd_state_machine::state::delta::{DeltaEncoder, GuardedPut};
 
 use crate::corruption::{append, diverge_at, diverge_with};
 use crate::repair::{corrupt_value, expect_repaired, metric};

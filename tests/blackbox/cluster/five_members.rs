@@ -1,7 +1,7 @@
 //! A five-member cluster stays available without two members, loses quorum without three, and converges again.
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

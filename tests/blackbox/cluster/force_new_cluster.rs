@@ -1,6 +1,6 @@
 //! Recovery from permanent quorum loss with `--force-new-cluster` and `ringctl recover`.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

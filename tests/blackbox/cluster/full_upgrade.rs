@@ -2,7 +2,7 @@
 //! then take further writes with the same flags. `RINGD_LAST_RELEASE` names the earlier ringd.
 
 use futures::future::join_all;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::ops::Range;
 use std::path::Path;
 use support::exited::ProcessOutput;

@@ -2,7 +2,7 @@
 //! refused, or waits at the member that lacks space.
 
 use crate::full_disk::fill;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs::File;
 use std::time::Duration;
 use support::{

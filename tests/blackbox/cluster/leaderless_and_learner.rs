@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -1,7 +1,8 @@
 //! A lease that its client renews outlives the times in which the leader is slow or does not run.
 
 use futures::future::join_all;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use std::time::{Duration, Instant};
 use support::cluster::Cluster;
 use support::grpc::Channel;

@@ -1,6 +1,6 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::time::Duration;
 use support::cluster::{Cluster, STEADY};
 use support::etcd::{self, MEMBER_ADD, MEMBER_REMOVE, MOVE_LEADER, PUT};

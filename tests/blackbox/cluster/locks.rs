@@ -1,6 +1,6 @@
 //! Locks and campaigns that are canceled while their keys are being written. A paused follower holds up the write.
 
-use ringd::proto::v3lockpb::LockResponse;
+use ringd_proto::v3lockpb::LockResponse;
 use std::time::Duration;
 use support::cluster::Cluster;
 use support::grpc::{Channel, Stream};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

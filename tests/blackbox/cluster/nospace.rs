@@ -1,6 +1,7 @@
 //! What raises NOSPACE and what clears it: refused writes take no quota, and the manual's commands free a full one.
 
-use ringd::proto::etcdserverpb::{self as pb, compare, request_op::Request};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::{self as pb, compare};
 
 use crate::prefix_quotas::ringctl;
 use support::{

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::ops::Range;
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::health::{HealthCheckResponse, health_check_response::ServingStatus};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::health::HealthCheckResponse;
+use ringd_proto::health::health_check_response::ServingStatus;
 
 use crate::full_disk::fill;
 use crate::prefix_quotas::ringctl;

@@ -1,7 +1,7 @@
 //! `--peer-crl-file` cuts a peer off, whichever side dials, and also on connections that are already open.
 
 use crate::versions::write;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::collections::BTreeSet;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::cluster::Cluster;

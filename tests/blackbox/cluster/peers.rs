@@ -17,7 +17,7 @@ fn client_port_serves_no_member_list_and_peer_port_no_grpc() {
     support::block_on(async {
         let put = support::etcd::put("a", "b");
         let channel = support::grpc::Channel::connect(&peers).await.expect("a connection");
-        let refused = channel.call::<ringd::proto::etcdserverpb::PutResponse>(support::etcd::PUT, &put);
+        let refused = channel.call::<ringd_proto::etcdserverpb::PutResponse>(support::etcd::PUT, &put);
         assert!(refused.await.is_err());
     });
 }
@@ -147,10 +147,10 @@ fn peer_endpoints_match_etcd() {
 #[test]
 fn forwarded_request_endpoints_match_etcd() {
     use prost::Message;
-    use ringd::proto::etcdserverpb::{
+    use ringd_proto::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
     };
-    use ringd::proto::leasepb::LeaseInternalRequest;
+    use ringd_proto::leasepb::LeaseInternalRequest;
 
     let servers = [Program::Ringd, Program::Reference].map(|program| Server::start(program, &[]));
     for server in &servers {

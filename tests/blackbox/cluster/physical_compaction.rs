@@ -1,6 +1,6 @@
 //! A physical compaction is exempt from the request timeout only once it is applied.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::cluster::Cluster;
 use support::etcd::{self, COMPACT};
 use support::{block_on, server::Program};

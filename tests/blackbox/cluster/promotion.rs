@@ -1,6 +1,6 @@
 //! With authentication on, only root promotes a learner: through the peer port too, which followers forward to.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::cluster::LOOSE;
 use support::{

@@ -1,6 +1,6 @@
 //! A cluster that is filled to its quota and emptied, without an operator who disarms its alarms.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::{
     block_on,
     cluster::Cluster,

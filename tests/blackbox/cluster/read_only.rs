@@ -2,9 +2,9 @@
 //! promoted.
 
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::ringdpb::member_role::Role;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::ringdpb::member_role::Role;
 
 use crate::autopilot::{add_member, arguments, await_role, start};
 use support::{

@@ -1,7 +1,8 @@
 //! Keep-alives and TTL queries reach the leader in batches, in bounded memory, whichever program leads.
 
 use futures::future::join_all;
-use ringd::proto::{authpb::permission::Type, etcdserverpb as pb};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 use support::{
     block_on,

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use ringd::proto::ringdpb::member_role::Role;
+use ringd_proto::ringdpb::member_role::Role;
 
 use crate::autopilot::{add_member, arguments, await_role, roles, start};
 use support::{block_on, cli::ringctl_path, cluster::Cluster, exited::ProcessOutput, server::Program};

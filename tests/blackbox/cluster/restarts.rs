@@ -1,6 +1,6 @@
 //! Members that restart with different flags, or without their data directory.
 
-use ringd::proto::etcdserverpb::MemberUpdateRequest;
+use ringd_proto::etcdserverpb::MemberUpdateRequest;
 use std::net::{TcpListener, TcpStream};
 use support::{block_on, cluster::Cluster, etcd::MEMBER_UPDATE, server::Program, wait};
 

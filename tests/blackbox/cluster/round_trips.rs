@@ -1,6 +1,6 @@
 //! A lease grant needs no round before its proposal, and stale permissions allow none all the same (safety rule 59).
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

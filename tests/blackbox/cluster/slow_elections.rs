@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -1,6 +1,6 @@
 //! A member with less memory than the others survives an index that it cannot hold, and returns (safety rule 19).
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::cgroup::MemoryCgroup;
 use support::cluster::{Cluster, STEADY};

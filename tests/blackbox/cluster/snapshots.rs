@@ -7,9 +7,9 @@ use std::{
 };
 
 use raft::eraftpb::{Message, MessageType};
-use ringd::peer_protocol::codec::encode_message;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse};
+use ringd_log_core::peer_protocol::codec::encode_message;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse};
 use tokio::time::{Instant, sleep, timeout};
 
 use support::{

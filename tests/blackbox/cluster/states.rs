@@ -4,10 +4,10 @@
 use std::fs;
 use std::process::Command;
 
-use ringd::api::method::{Method, Permission};
-use ringd::log_core::boot::directory::INSTALLING_FILE;
-use ringd::proto::etcdserverpb as pb;
-use ringd::state_table::{MemberState, MemberStates, Operation};
+use ringd_api::method::{Method, Permission};
+use ringd_log_core::boot::directory::INSTALLING_FILE;
+use ringd_proto::etcdserverpb as pb;
+use ringd_state_machine::state_table::{MemberState, MemberStates, Operation};
 
 use crate::catching_up::served;
 use support::cli::ringctl_path;

@@ -1,6 +1,6 @@
 //! Peer mTLS: ringd and etcd members in one cluster, and replacing each other.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use crate::names::set_peer_urls;
 use crate::versions::{expect_keys, replace, write};

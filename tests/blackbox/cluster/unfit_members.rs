@@ -1,8 +1,9 @@
 //! Members that are out of space or have an alarm get neither a vote nor the leadership.
 
 use crate::autopilot::{add_member, arguments, await_role, roles, start};
-use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use ringd::proto::ringdpb::member_role::Role;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::ringdpb::member_role::Role;
 use support::{
     block_on,
     cluster::Cluster,

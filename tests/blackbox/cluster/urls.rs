@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use crate::names::{resolver::with_resolver, set_peer_urls};
 use support::{

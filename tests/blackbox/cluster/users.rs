@@ -3,8 +3,8 @@
 use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -2,7 +2,7 @@
 
 use std::{process::Command, thread, time::Duration};
 
-use ringd::limits::VERSION_MONITOR_INTERVAL;
+use ringd_api::limits::VERSION_MONITOR_INTERVAL;
 
 use crate::log_lines::wait_for_lines;
 use crate::versions::{expect, expect_keys, write};

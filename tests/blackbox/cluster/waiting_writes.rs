@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::join_all;
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use tokio::time::{sleep, timeout};
 
 use super::cluster_features::await_failover;

@@ -1,7 +1,8 @@
 //! Bursts of small requests that make apply store or do far more than their size.
 
 use futures::future::{join, join_all};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::cluster::Cluster;
 use support::grpc::{Channel, Status};
 use support::mount::MountedFileSystem;

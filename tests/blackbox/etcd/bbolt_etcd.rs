@@ -1,7 +1,7 @@
 //! Interoperability with bbolt: it reads and modifies files that ringd wrote, and ringd reads files that it wrote.
 //! `tests/blackbox/bbolt-tool` is the Go helper that wraps bbolt; it is built on first use.
 
-use ringd::bbolt::{Bucket, File, FileSizingPass, ValueOrBucket, Writer};
+use ringd_storage::bbolt::{Bucket, File, FileSizingPass, ValueOrBucket, Writer};
 use std::fmt::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -11,10 +11,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ringd::{
-    config::{Config, parse},
-    tls::TlsContext,
-};
+use ringd_config::{Config, parse};
+use ringd_tls::TlsContext;
 use rustls::{
     ClientConnection, Connection, ServerConfig, ServerConnection,
     crypto::aws_lc_rs::{default_provider, sign::any_supported_type},

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringd::http::{Config, Connection, Event, HeaderField};
+use ringd_rpc::http::{Config, Connection, Event, HeaderField};
 
 /// Cases that may fail, each with the reason.
 const EXCEPTIONS: [(&str, &str); 0] = [];

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringd::api::method::Method;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::{json, schema};
+use ringd_api::method::Method;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::{json, schema};
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use tungstenite::client::IntoClientRequest;
 

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::response_op::Response;
 use support::{
     block_on, etcd,
     grpc::{Channel, Status, Stream},
@@ -108,7 +110,7 @@ impl Watch {
     }
 
     /// Reads events until there are `count`.
-    async fn events(&mut self, count: usize) -> Vec<ringd::proto::mvccpb::Event> {
+    async fn events(&mut self, count: usize) -> Vec<ringd_proto::mvccpb::Event> {
         let mut events = Vec::new();
         while events.len() < count {
             events.extend(self.next().await.events);

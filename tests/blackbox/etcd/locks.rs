@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ResignRequest};
-use ringd::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ResignRequest};
+use ringd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use support::{
     block_on,
@@ -216,7 +216,7 @@ async fn observed(cli: CliProgram, program: Program) -> Vec<String> {
     let request = campaign("three");
     let mut third = Box::pin(channel.call::<CampaignResponse>(etcd::CAMPAIGN, &request));
     assert!(tokio::time::timeout(QUIET_PERIOD, &mut third).await.is_err());
-    let _: ringd::proto::v3electionpb::ResignResponse = channel
+    let _: ringd_proto::v3electionpb::ResignResponse = channel
         .call(etcd::RESIGN, &ResignRequest { leader: first.leader })
         .await
         .expect("resign");

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ringd::peer_protocol::codec::{
+use ringd_log_core::peer_protocol::codec::{
     MessageDecoder, MsgAppStreamDecoder, MsgAppStreamEncoder, PeerStreamMessage, encode_heartbeat, encode_message,
 };
-use ringd::peer_protocol::wire::{self, ConfChange, ConfChangeKind};
+use ringd_log_core::peer_protocol::wire::{self, ConfChange, ConfChangeKind};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::authpb::{Permission, UserAddOptions, permission::Type};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::authpb::{Permission, UserAddOptions};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 
 use super::differential::responses;
 use support::{

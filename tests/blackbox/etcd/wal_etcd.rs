@@ -2,12 +2,12 @@
 //! helper that wraps etcd's `wal` package; it is built on first use.
 
 use bytes::Bytes;
-use ringd::io::buffer::AlignedBuffer;
-use ringd::io::disk::{Disk, DiskCompletion, OpenMode, Operation};
-use ringd::io::memory::MemoryDisk;
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
-use ringd::wal::{self, ConfState, Entry, HardState, Metadata, Options, RecoveredWal, Snapshot, Writer};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, OpenMode, Operation};
+use ringd_disk::memory::MemoryDisk;
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
+use ringd_storage::wal::{self, ConfState, Entry, HardState, Metadata, Options, RecoveredWal, Snapshot, Writer};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,7 +25,7 @@ const METADATA: Metadata = Metadata {
 fn options() -> Options {
     Options {
         segment_bytes: SEGMENT,
-        ..Options::new(0x0123_4567_89ab_cdef, 0..ringd::wal::TOKENS)
+        ..Options::new(0x0123_4567_89ab_cdef, 0..ringd_storage::wal::TOKENS)
     }
 }
 

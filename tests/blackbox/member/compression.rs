@@ -3,8 +3,9 @@
 
 use crate::ringctl::{etcdutl, ringctl, save, text};
 use rand::Rng;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use ringd::proto::mvccpb::Event;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::mvccpb::Event;
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

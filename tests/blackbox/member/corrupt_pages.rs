@@ -1,7 +1,7 @@
 //! Whichever reader finds a corrupt page, the CORRUPT alarm is raised and the page is logged.
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, fill, flip_bit};
 use support::grpc::Status;
 use support::server::{Program, Server};

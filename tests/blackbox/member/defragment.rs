@@ -2,7 +2,7 @@
 
 use crate::compression::object;
 use crate::ringctl::{ringctl, text};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::grpc::Channel;
 use support::server::{Program, Server};
 use support::{block_on, etcd, incompressible, wait};

@@ -1,7 +1,7 @@
 //! How ringd reports a full disk: one log line when it fills and one when space returns, a metric, its status,
 //! `/health`, and a line in the readiness checks, which still succeed.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! `grpc.health.v1` on ringd and etcd 3.7.5: a watch gets one initial status, an alarm does not change it, and shutdown
 //! ends the stream. In etcd only a defragmentation changes the status, behind a feature gate; in ringd nothing does.
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::health::health_check_response::ServingStatus;
+use ringd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use std::time::Duration;
 use support::etcd;
 use support::grpc::{Channel, Stream};

@@ -2,7 +2,7 @@
 
 use crate::hostile::bytes::{call, connect, unary};
 use prost::Message;
-use ringd::proto::v3electionpb::LeaderRequest;
+use ringd_proto::v3electionpb::LeaderRequest;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! The plain HTTP endpoints and the log format, on their own and compared with etcd.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use support::grpc::Channel;

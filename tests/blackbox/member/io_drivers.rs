@@ -1,7 +1,7 @@
 //! ringd without io_uring: it logs that once and runs on epoll and threads, alone and in a cluster, and acknowledged
 //! writes survive a kill.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::cell::{Cell, RefCell};
 use std::process::Stdio;
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Streaming calls as JSON over HTTP/1.1 and websockets: framing, flow control, and clients that disconnect.
 
 use crate::large_writes::{delete_all, fill, start_small};
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::v3lockpb::LockResponse;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::v3lockpb::LockResponse;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -3,10 +3,12 @@
 use crate::large_writes::{assert_within_budget, fill, key, start_small, value};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost::Message;
-use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use ringd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
-use ringd::proto::mvccpb::KeyValue;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use ringd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::response_op::Response;
+use ringd_proto::mvccpb::KeyValue;
 use support::grpc::Channel;
 use support::server::Server;
 use support::{block_on, etcd, http, incompressible};
@@ -282,8 +284,8 @@ fn largest_values_are_read_from_disk_by_every_kind_of_call() {
             ] {
                 assert!(response.kvs.iter().map(|kv| &kv.value).eq([&value, &value]));
             }
-            let election = ringd::proto::v3electionpb::LeaderRequest { name: "key".into() };
-            let leader: ringd::proto::v3electionpb::LeaderResponse =
+            let election = ringd_proto::v3electionpb::LeaderRequest { name: "key".into() };
+            let leader: ringd_proto::v3electionpb::LeaderResponse =
                 channel.call(etcd::LEADER, &election).await.expect("a leader");
             assert!(leader.kv.expect("a key").value == value);
         });

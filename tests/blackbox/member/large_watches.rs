@@ -2,7 +2,7 @@
 
 use crate::large_writes::{assert_within_budget, delete_all, fill, key, start_small, value};
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::time::Duration;
 use support::grpc::{Channel, PREFIX_LENGTH, Stream};
 use support::server::{Program, Server};
@@ -172,7 +172,7 @@ fn watcher_stalled_inside_a_compacted_revision_gets_its_events_and_keeps_its_str
         let began = std::time::Instant::now();
         let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
         assert!(
-            began.elapsed() >= ringd::limits::COMPACTION_READER_GRACE,
+            began.elapsed() >= ringd_api::limits::COMPACTION_READER_GRACE,
             "no time to finish the message"
         );
         let length = u32::from_be_bytes(received[1..PREFIX_LENGTH].try_into().expect("a prefix")) as usize;

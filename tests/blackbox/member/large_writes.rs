@@ -2,8 +2,9 @@
 //! are rejected before they take effect.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use ringd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::grpc::{Channel, Status};
 use support::server::{Program, Server};
 use support::{block_on, etcd, http, incompressible};

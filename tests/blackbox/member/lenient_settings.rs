@@ -1,6 +1,6 @@
 //! ringd starts with the settings that etcd, or an earlier ringd release, starts with.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::block_on;
 use support::server::{Program, Server};
 

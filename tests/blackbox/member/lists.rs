@@ -7,7 +7,8 @@
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::{
     block_on, etcd,
     grpc::{Channel, Status},

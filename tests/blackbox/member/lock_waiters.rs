@@ -2,9 +2,9 @@
 
 use crate::large_writes::{assert_within_budget, start_small};
 use futures::future::join_all;
-use ringd::proto::v3electionpb::{LeaderRequest, LeaderResponse};
-use ringd::proto::v3lockpb::{LockResponse, UnlockRequest};
-use ringd_runtime::limits::NET_LOCAL_STREAMS;
+use ringd_grpc_server::limits::NET_LOCAL_STREAMS;
+use ringd_proto::v3electionpb::{LeaderRequest, LeaderResponse};
+use ringd_proto::v3lockpb::{LockResponse, UnlockRequest};
 use support::server::Server;
 use support::{etcd, wait};
 

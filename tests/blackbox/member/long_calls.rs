@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::{v3electionpb as election, v3lockpb as lock};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::{v3electionpb as election, v3lockpb as lock};
 use tokio::time::{sleep, timeout};
 
 use support::{

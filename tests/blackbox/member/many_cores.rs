@@ -1,7 +1,7 @@
 //! A member with many serve cores: which threads a write wakes, and on which CPUs they run.
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::reactor::roles::CpuSet;
+use ringd_proto::etcdserverpb as pb;
+use ringd_reactor::roles::CpuSet;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use support::grpc::{Channel, Stream};

@@ -1,7 +1,7 @@
 //! The memory budget as one pool: it follows the container's limit, lends idle memory to the caches, has room to
 //! delete what it has accepted, and shows in the metrics.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::path::Path;
 use support::cgroup::MemoryCgroup;
 use support::exited::ProcessOutput;

@@ -1,7 +1,7 @@
 //! `/metrics`: which families exist, and their values after a known load, especially for watches, compared with etcd.
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use std::time::{Duration, Instant};
 use support::etcd;
 use support::grpc::{Channel, Stream};

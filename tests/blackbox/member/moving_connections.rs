@@ -1,7 +1,7 @@
 //! Calls on connections that keep moving between serve cores.
 
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::grpc::{Channel, Stream};
 use support::server::{Program, Server};

@@ -1,6 +1,7 @@
 //! Old versions are evicted from the page cache without a compaction, and ranges, watches and hashes still read them.
 
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use std::time::Duration;
 use support::grpc::Channel;
 use support::server::{Program, Server};

@@ -1,7 +1,7 @@
 //! Load shedding with a WAL that stays slow: excess writes are rejected, and all other requests are served, even
 //! on the same connection.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::cell::Cell;
 use std::time::Duration;
 use support::grpc::Channel;
@@ -10,7 +10,7 @@ use support::server::{Program, Server};
 use support::{block_on, etcd, wait};
 
 /// Puts that the flooding client always has in flight: more than the member holds for a slow log.
-const IN_FLIGHT: usize = 2 * ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
+const IN_FLIGHT: usize = 2 * ringd_server::limits::WRITES_IN_FLIGHT_MAX + 500;
 /// Just longer than the latency from which the log counts as slow.
 const SYNC: Duration = Duration::from_millis(2100);
 /// A write takes up to three syncs: one in the queue, that of the batch ahead, and its own. This makes the request

@@ -1,6 +1,6 @@
 //! A client that reads a backup slowly while the database is rewritten.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::mount::MountedFileSystem;
 use support::server::{Program, Server};
 use support::{etcd, incompressible};

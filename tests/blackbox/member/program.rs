@@ -1,8 +1,8 @@
 //! The binary itself: its flags, `--version`, its use of CPUs and memory, and unimplemented calls.
 
 use bytes::Bytes;
-use ringd::config::flags::FLAGS;
-use ringd::reactor::roles::CpuSet;
+use ringd_config::flags::FLAGS;
+use ringd_reactor::roles::CpuSet;
 use std::collections::BTreeMap;
 use std::process::Command;
 use support::exited::ProcessOutput;

@@ -1,6 +1,6 @@
 //! A member that is repeatedly filled to its quota and emptied, without an operator who disarms its alarm.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     etcd::{self, PUT, TXN, get_prefix, put, txn},

@@ -1,6 +1,6 @@
 //! Data that fits etcd's quota fits ringd's.
 
-use ringd::proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::conversion::switch_to_ringd;
 use support::server::{Program, Server};
 use support::{etcd, incompressible};

@@ -2,11 +2,11 @@
 //! final checkpoint, and exits with 0 in bounded time, whatever clients do.
 
 use prost::Message;
-use ringd::pages::{self, PageStore};
-use ringd::proto::etcdserverpb as pb;
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
-use ringd::state::SKIP_SECRETS;
+use ringd_proto::etcdserverpb as pb;
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_state_machine::state::SKIP_SECRETS;
+use ringd_storage::pages::{self, PageStore};
 use std::cell::Cell;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -131,7 +131,7 @@ fn put_of_a_client_that_is_slow_to_see_goaway_is_served() {
     next(&mut client);
     server.signal("TERM");
     while next(&mut client).kind != GOAWAY {}
-    std::thread::sleep(ringd_runtime::limits::SHUTDOWN_SILENT_CLIENT * 3 / 2);
+    std::thread::sleep(ringd_grpc_server::limits::SHUTDOWN_SILENT_CLIENT * 3 / 2);
     let fields: [(&[u8], &[u8]); 4] = [
         (b":method", b"POST"),
         (b":scheme", b"http"),

@@ -1,6 +1,6 @@
 //! A physical compaction responds when its records are removed, however long that takes.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 use support::etcd;
 use support::server::Server;

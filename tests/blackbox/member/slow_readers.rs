@@ -1,7 +1,8 @@
 //! A compaction waits for no client. Responses that clients read slowly neither delay it nor are lost, except for
 //! RangeStream, which fails between two chunks as in etcd.
 
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::grpc::{Channel, Status, Stream};
 use support::server::{Program, Server};
 use support::{block_on, etcd, wait};
@@ -11,7 +12,7 @@ const VALUE_BYTES: usize = 100 << 10;
 /// The client's flow-control window: smaller than one part of any response here.
 const WINDOW: u32 = 64 << 10;
 /// The grace period for readers must leave time within the five-second timeout of `etcdctl compact --physical`.
-const _: () = assert!(ringd::limits::COMPACTION_READER_GRACE.as_millis() <= 2500);
+const _: () = assert!(ringd_api::limits::COMPACTION_READER_GRACE.as_millis() <= 2500);
 const CODE_OUT_OF_RANGE: i32 = 11;
 
 async fn put_all(channel: &Channel, value: u8) -> i64 {

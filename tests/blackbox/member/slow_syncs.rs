@@ -3,8 +3,8 @@
 
 use futures::future::join_all;
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 use std::cell::Cell;
 use std::time::Duration;
 use support::grpc::{Channel, Status};

@@ -1,6 +1,6 @@
 //! Checkpoints, startup and recovery from a full disk with small memory budgets, and how a stall is reported.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};

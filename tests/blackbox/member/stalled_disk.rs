@@ -1,8 +1,8 @@
 //! While a file system or a device hangs, only the calls that need it wait. No core blocks in the kernel.
 
 use prost::Message;
-use ringd::io::buffer::AlignedBuffer;
-use ringd::proto::etcdserverpb as pb;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_proto::etcdserverpb as pb;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;

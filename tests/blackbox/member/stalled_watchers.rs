@@ -2,9 +2,10 @@
 
 use crate::large_writes::{assert_within_budget, delete_all};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_grpc_server::limits::NET_UNSTALLED_PART;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_rpc::limits::HTTP_STALL_SECONDS;
-use ringd_runtime::limits::NET_UNSTALLED_PART;
 use rustls::ClientConfig;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};

@@ -3,8 +3,9 @@
 
 use crate::compression::{self, MIGRATION_FINISHED, MIGRATION_STARTED};
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

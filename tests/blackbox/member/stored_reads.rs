@@ -2,7 +2,9 @@
 //! transaction and `prev_kv`.
 
 use bytes::Bytes;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::response_op::Response;
 use support::{
     block_on, etcd,
     grpc::Channel,
@@ -40,7 +42,7 @@ fn value(number: usize) -> Vec<u8> {
     }
 }
 
-fn pairs(kvs: &[ringd::proto::mvccpb::KeyValue]) -> Vec<(Bytes, Bytes)> {
+fn pairs(kvs: &[ringd_proto::mvccpb::KeyValue]) -> Vec<(Bytes, Bytes)> {
     kvs.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect()
 }
 

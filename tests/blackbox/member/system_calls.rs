@@ -1,6 +1,6 @@
 //! The cores of a running member make only the system calls that the manual lists, and none of them on a file.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

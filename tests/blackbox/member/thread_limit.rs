@@ -1,8 +1,8 @@
 //! At a thread limit the kernel cannot create io_uring workers, and cancels operations that need one. Writes are still
 //! synced before they are acknowledged, and the member keeps running.
 
-use ringd::proto::etcdserverpb as pb;
-use ringd::reactor::roles::CpuSet;
+use ringd_proto::etcdserverpb as pb;
+use ringd_reactor::roles::CpuSet;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;

@@ -7,7 +7,7 @@ use std::{
     cell::Cell, fs, io, net::TcpStream, os::unix::fs::symlink, path::PathBuf, rc::Rc, sync::Arc, time::Duration,
 };
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, pki_types::ServerName};
 use tempfile::TempDir;
 use tokio::{

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::{
     block_on, etcd, four_serve_cores,
     grpc::{Channel, Stream},

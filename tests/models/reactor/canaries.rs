@@ -10,7 +10,7 @@ const STALE_READ: &str = "stale read";
 /// Relaxes the first `ordering` after `function` begins in `file`. The models run in another process, because a failed
 /// one can abort it.
 fn assert_detected(file: &str, function: &str, ordering: &str, expected: &str) {
-    let path = format!("{}/../../src/runtime/reactor/{file}.rs", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../src/reactor/{file}.rs", env!("CARGO_MANIFEST_DIR"));
     let source = std::fs::read_to_string(path).expect("the source");
     let mut lines = (1..)
         .zip(source.lines())

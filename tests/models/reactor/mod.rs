@@ -1,10 +1,10 @@
 //! The reactor's real queue, mailbox and doorbell, with stand-ins for the kernel and the clock.
 
-#[path = "../../../src/runtime/reactor/doorbell.rs"]
+#[path = "../../../src/reactor/doorbell.rs"]
 mod doorbell;
-#[path = "../../../src/runtime/reactor/mailbox.rs"]
+#[path = "../../../src/reactor/mailbox.rs"]
 mod mailbox;
-#[path = "../../../src/runtime/reactor/spsc.rs"]
+#[path = "../../../src/reactor/spsc.rs"]
 mod spsc;
 
 mod canaries;

@@ -1,7 +1,7 @@
 //! Input below the level of calls that must not stop a member: TLS closures, and requests to the peer port.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use ringd_engine::peer_protocol::wire;
+use ringd_log_core::peer_protocol::wire;
 use rustls::{ClientConfig, ClientConnection, ProtocolVersion, StreamOwned};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -117,7 +117,7 @@ fn bytes_after_close_notify_end_only_their_peer_stream() {
     let server = Server::start(Program::Ringd, &as_args(&files.for_peers()));
     let absent = Server::prepare(Program::Ringd, &[]);
     let add = support::etcd::add_member(absent.peer_url(), true);
-    let added: ringd::proto::etcdserverpb::MemberAddResponse = server.call(support::etcd::MEMBER_ADD, &add);
+    let added: ringd_proto::etcdserverpb::MemberAddResponse = server.call(support::etcd::MEMBER_ADD, &add);
     let (header, learner) = (added.header.unwrap(), format!("{:x}", added.member.unwrap().id));
     let line = format!("GET /raft/stream/message/{learner}");
     let rest = format!("X-Raft-To: {:x}\r\n\r\n", header.member_id);

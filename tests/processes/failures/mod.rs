@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,

@@ -3,7 +3,7 @@
 use crate::keys::read;
 use crate::leases::{put_leased, renew};
 use crate::watches::watch;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
@@ -97,7 +97,7 @@ fn rule_67_member_with_a_stuck_log_core_ends_its_watches_and_obeys_sigterm() {
 fn rule_67_paused_process_is_not_stuck() {
     let (server, bug) = single_member(&[]);
     server.signal("STOP");
-    thread::sleep(ringd_runtime::limits::STUCK_TIME_MIN + Duration::from_secs(1));
+    thread::sleep(ringd_tls::limits::STUCK_TIME_MIN + Duration::from_secs(1));
     server.signal("CONT");
     assert_eq!(server.http_body("/livez").unwrap(), "ok\n");
     // The watchdog has taken many samples by the time that it reports this one.

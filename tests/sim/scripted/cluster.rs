@@ -1,7 +1,7 @@
 //! Scripts for clusters.
 
 use ringd_config::membership::LearnerRole::{ReadOnly, Standby};
-use ringd_base::injected_bug::ServerBug::*;
+use ringd_injected_bugs::ServerBug::*;
 use ringd_sim::cluster::Feature::{self, *};
 use ringd_sim::cluster::InjectedBug::{self as Bug, Server};
 use ringd_sim::cluster::PodStep::{Assemble, Duplicate, Fill, Halt, Lose, Mislist, Recover, Resize};

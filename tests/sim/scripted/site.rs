@@ -1,6 +1,6 @@
 //! Scripts for the operator of a site.
 
-use ringd_base::injected_bug::ServerBug::{self, *};
+use ringd_injected_bugs::ServerBug::{self, *};
 use ringd_sim::cluster::InjectedBug;
 use ringd_sim::cluster::site::Incident::{self, *};
 use ringd_sim::cluster::site::{UnknownPeer, run};

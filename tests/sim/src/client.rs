@@ -6,7 +6,7 @@
 use super::load::WorkloadProfile;
 use super::model::{ModelKeyVersion, ReferenceKvStore};
 use prost::Message;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 use ringd_proto::etcdserverpb::WatchResponse;
 use ringd_proto::interval::RangeEnd;
 use ringd_proto::mvccpb::{Event, KeyValue};

@@ -5,7 +5,7 @@
 //! selects one seed, and `X_ALL` continues after a failure.
 
 use super::report::SimulationFailure;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;

@@ -3,7 +3,7 @@
 use super::deltas;
 use super::model::{Op, Put, ReferenceKvStore, TxnCompareCondition};
 use prost::Message;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,

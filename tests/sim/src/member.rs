@@ -1,13 +1,13 @@
 //! The simulated member's configuration.
 
-use ringd_base::io::medium::SeededRng;
 use ringd_config::value_deltas::ValueDeltas;
-use ringd_engine::consensus::replica::{Identity, ReplicaOptions};
-use ringd_engine::limits::LOADER_READS;
-use ringd_engine::log_core::boot::BootOptions;
-use ringd_engine::log_core::boot::directory::PAGE_FILE;
-use ringd_engine::log_core::core::Options;
-use ringd_engine::log_core::memory::MemoryLimits;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::boot::BootOptions;
+use ringd_log_core::boot::directory::PAGE_FILE;
+use ringd_log_core::consensus::replica::{Identity, ReplicaOptions};
+use ringd_log_core::core::Options;
+use ringd_log_core::limits::LOADER_READS;
+use ringd_log_core::memory::MemoryLimits;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::features::FeatureSet;

@@ -1,9 +1,9 @@
 //! The memory checker: each use of memory by the log core stays within its part of the budget, at startup too.
 
-use ringd_base::memory::Class;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
-use ringd_engine::budget::MemoryBudget;
-use ringd_engine::log_core::core::LogCore;
+use ringd_log_core::budget::MemoryBudget;
+use ringd_log_core::core::LogCore;
+use ringd_memory::pool::Class;
 use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
 use ringd_storage::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
 use ringd_storage::limits::{WAL_BATCH_BYTES_MAX, WAL_READ_BYTES};

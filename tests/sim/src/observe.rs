@@ -3,11 +3,11 @@
 use super::member::page_file;
 use super::model::{ModelKeyVersion, ReferenceKvStore};
 use bytes::Bytes;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::limits::LOG_CORE_CACHE_BYTES;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::log_core::stored_bytes;
+use ringd_disk::faulty::FaultyDisk;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::core::LogCore;
+use ringd_log_core::limits::LOG_CORE_CACHE_BYTES;
+use ringd_log_core::stored_bytes;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::mvcc::index::KeyVersionMetadata;
 use ringd_state_machine::mvcc::record::KeyValueView;

@@ -1,6 +1,6 @@
 //! The bugs (canaries) that a simulation run can inject, and the run's results.
 
-use ringd_base::injected_bug::ServerBug;
+use ringd_injected_bugs::ServerBug;
 
 /// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The clock of a simulated startup, which also checks that startup finishes in a bounded number of loop iterations.
 
-use ringd_engine::log_core::boot::StartupClock;
+use ringd_log_core::boot::StartupClock;
 use std::cell::Cell;
 use std::time::Duration;
 

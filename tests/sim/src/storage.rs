@@ -4,8 +4,8 @@
 //! interrupt. Odd seeds keep page format 1 and keep no pages resident in memory, so that every read goes to the disk
 //! and every value takes its full size.
 
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::log_core::boot::BootOptions;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::boot::BootOptions;
 
 /// The size of the resident set (pages kept in memory) without a memory budget: small enough that pages are evicted.
 const RESIDENT_BYTES: usize = 256 << 10;

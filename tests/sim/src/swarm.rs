@@ -2,11 +2,11 @@
 
 use super::load::{LargeRequestMix, WorkloadProfile};
 use super::memory::MemoryBudgetChecker;
-use ringd_base::io::medium::SeededRng;
-use ringd_base::memory::Class;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
-use ringd_engine::budget::MemoryBudget;
-use ringd_engine::log_core::boot::BootOptions;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::boot::BootOptions;
+use ringd_log_core::budget::MemoryBudget;
+use ringd_memory::pool::Class;
 use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
 use ringd_storage::limits::pages::{
     CHUNK_PAGES, EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, PAGE_BYTES,

@@ -7,7 +7,7 @@ use super::node::name;
 use super::{EPOCH_SECONDS, KubeObjectGenerator, LEASES_PREFIX};
 use crate::client::encode::ProtobufEncode;
 use crate::noise::SeededRng;
-use ringd_base::varint::{put_varint, varint_length};
+use ringd_wire_format::varint::{put_varint, varint_length};
 
 /// An exclusive upper bound on the length of a node's name.
 const NAME_BYTES_LIMIT: usize = 28;

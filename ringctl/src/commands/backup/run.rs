@@ -61,7 +61,7 @@ impl BackupRunArgs {
             metrics_address: self.listen_metrics,
         };
         // Blocks are compressed on changing threads, each of which would keep its buffers.
-        ringd_runtime::reactor::allocator::unmap_large_buffers();
+        ringd_reactor::allocator::unmap_large_buffers();
         let target = self.target.open(url)?;
         let (connector, _) = invocation.connector()?;
         let client = connector.connect_lazily()?;

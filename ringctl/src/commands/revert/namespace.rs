@@ -19,7 +19,7 @@ use ringd_backup::revert::{
 use ringd_client::Bytes;
 use ringd_client::proto::compare::CompareResult;
 use ringd_client::proto::{Compare, DeleteRangeRequest, RangeRequest, TxnRequest};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::collections::HashSet;
 use std::num::NonZeroU32;
 use std::time::Duration;

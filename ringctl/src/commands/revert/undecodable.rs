@@ -11,7 +11,7 @@ use ringd_backup::KeySelection;
 use ringd_backup::revert::{self, Listing};
 use ringd_client::Bytes;
 use ringd_client::proto::RangeRequest;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::collections::BTreeMap;
 
 /// The values in one page of a search for witnesses, which usually ends at the first.

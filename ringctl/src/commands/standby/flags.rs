@@ -6,7 +6,7 @@ use crate::online::invocation::Invocation;
 use ringd_backup::standby::Clusters;
 use ringd_client::{Bytes, Client};
 use ringd_config::input::{PrefixPattern, prefix_list};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_state_machine::limits::standby::STANDBY_NUMBER_MAX;
 use ringd_state_machine::state::standby::normalize_prefixes;
 use std::ffi::OsString;

@@ -8,7 +8,7 @@ use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};
-use ringd_engine::log_core::recovery_bump;
+use ringd_log_core::recovery_bump;
 use std::ffi::OsString;
 use std::time::{Duration, Instant, SystemTime};
 

@@ -10,7 +10,7 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::{DefaultTerminal, Frame};
-use ringd_base::limits::PREFIX_DEPTH_MAX;
+use ringd_keys::PREFIX_DEPTH_MAX;
 use ringd_proto::ringdpb::LoadRequest;
 use std::ops::ControlFlow;
 use std::time::Duration;

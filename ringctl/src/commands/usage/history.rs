@@ -6,7 +6,7 @@
 use crate::source::overlaps;
 use ringd_client::Bytes;
 use ringd_config::input::PrefixPattern;
-use ringd_proto::keys::prefixes;
+use ringd_keys::prefixes;
 use ringd_proto::ringdpb::{PrefixUsage, UsageResponse};
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ use crate::online::load::LOAD;
 use crate::online::load::{LoadReport, rate};
 use futures_util::future::join_all;
 use ringd_client::proto::WatchCreateRequest;
-use ringd_proto::keys::{prefixes, printable};
+use ringd_keys::{prefixes, printable};
 use ringd_proto::ringdpb::{KeyUsage, LoadRequest, LoadResponse, UsageResponse};
 use serde_json::{Value, json};
 use std::cell::RefCell;

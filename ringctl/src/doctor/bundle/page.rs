@@ -10,7 +10,7 @@ use crate::doctor::overview::{MemberOverview, Overview};
 use crate::doctor::report::{HIDDEN_TITLE, Report};
 use crate::doctor::text::{bytes, counted, seconds};
 use crate::online::load::{LoadReport, SortOrder, rate};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use crate::source::USAGE;
 use crate::source::{Keyspace, Scan};
 use futures_util::TryFutureExt;
 use ringd_client::{Bytes, Client};
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
 use ringd_proto::ringdpb::{PrefixUsage, UsageRequest, UsageResponse};
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use serde_json::{Value, json};

@@ -6,8 +6,8 @@ use crate::doctor::examination::Examination;
 use crate::doctor::probe::{Probe, Unknown};
 use crate::doctor::report::{Condition, Severity};
 use crate::doctor::text::{counted, seconds};
-use ringd_engine::limits::LEADER_CHANGES_WINDOW;
-use ringd_proto::keys::printable;
+use ringd_keys::printable;
+use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
 
 /// The leader changes in 15 minutes at which etcd's alert fires.
 const LEADER_CHANGES: usize = 4;

@@ -5,7 +5,6 @@ use super::replay::{Replay, is_visible};
 use crate::offline::database::PairVisitor;
 use crate::offline::ringd_buckets::tree;
 use crate::offline::{fences, snapshot_file};
-use ringd_base::bounded;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd_proto::ringdpb::Fence;
 use ringd_state_machine::limits::RESTORE_REVISION_MAX;
@@ -16,6 +15,7 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::{Row, decode_marker, fixed_rows, names};
 use ringd_state_machine::state::members::{Member, RecordedSupport};
 use ringd_storage::pages::{StateMachineMetadata, TreeId};
+use ringd_wire_format::bounded;
 use std::error::Error;
 use std::io::Write;
 

@@ -4,7 +4,7 @@ use super::file::{Integrity, PageFile};
 use super::log::{self, Log};
 use super::trees::{self, KeyRange, Tree};
 use super::writes::PossibleWrites;
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 use ringd_proto::delta::DeltaEntry;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_storage::pages::raw::{RawCommit, RawEntry, RawNode, RawRecord, decode_dictionary};

@@ -1,8 +1,8 @@
 //! Reads the meta pages, nodes and extents of a corrupt page file.
 
 use super::medium::{self, CORRECTION_BYTES_MAX, correct_bit};
-use ringd_base::io::buffer::is_zero;
-use ringd_base::io::crc::crc32c;
+use ringd_disk::buffer::is_zero;
+use ringd_disk::crc::crc32c;
 use ringd_storage::limits::pages::PAGE_BYTES;
 use ringd_storage::pages::PageAddress;
 use ringd_storage::pages::raw::{META_SECTOR_BYTES, RawCommit, RawNode};

@@ -4,7 +4,7 @@ use super::medium;
 use super::segment::{Item, Segment};
 use crate::offline::disk::ReadOnlyDisk;
 use raft::eraftpb::EntryType;
-use ringd_engine::log_core::boot::applied;
+use ringd_log_core::boot::applied;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::delta::DeltaDecoder;

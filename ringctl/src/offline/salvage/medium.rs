@@ -1,6 +1,6 @@
 //! Reads bytes from a failing disk, and finds a single flipped bit in them.
 
-use ringd_base::io::buffer::ALIGNMENT;
+use ringd_disk::buffer::ALIGNMENT;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

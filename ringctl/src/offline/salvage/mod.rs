@@ -27,7 +27,7 @@ use super::{fences, input, snapshot_file};
 use backup::Backup;
 use file::PageFile;
 use log::Log;
-use ringd_engine::log_core::boot::directory::{CORRUPT_FILE, stored_states};
+use ringd_log_core::boot::directory::{CORRUPT_FILE, stored_states};
 use ringd_state_machine::state_table::{MemberState, Operation};
 use ringd_storage::bbolt::is_database;
 use std::error::Error;

@@ -5,7 +5,7 @@ use super::checkpoint::{Checkpoint, Rows};
 use super::doubts::{Doubts, KeyDoubt};
 use super::log::{self, Log};
 use super::writes::PossibleWrites;
-use ringd_engine::limits::RESTORE_SLICE;
+use ringd_log_core::limits::RESTORE_SLICE;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;

@@ -2,8 +2,8 @@
 
 use super::medium::{CORRECTION_BYTES_MAX, correct_bit};
 use prost::length_delimiter_len;
-use ringd_base::io::buffer::{ALIGNMENT, is_zero};
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::buffer::{ALIGNMENT, is_zero};
+use ringd_disk::crc::crc32c_append;
 use ringd_storage::wal::raw::{
     BatchMarkerSecret, ChecksumRecordKind, FRAME_HEADER, FrameReadResult, RawRecord, RecordKind, claimed_length,
     find_mark, is_mark, read_frame,

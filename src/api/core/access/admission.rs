@@ -2,17 +2,17 @@
 //! calls with `hasleader: true` in their metadata while there is no leader. The checks run in the order of etcd's
 //! `v3rpc/interceptor.go`. Also applies the table of states to calls (safety rules 30 and 52).
 
-use crate::api::core::call::table::CallState;
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::call::table::CallState;
+use crate::error;
 use crate::limits::LEADERLESS_ELECTIONS;
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_grpc_server::Gate;
+use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_proto::depth::{decode, decode_txn};
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::net::Gate;
 use ringd_state_machine::state::validate;
 use ringd_state_machine::state_table::{MemberState, MemberStates, Operation, Permit};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const OUT_OF_SERVICE_WAIT: Duration = Duration::from_secs(1);
 const LONG_ABSENCE_WAIT: Duration = Duration::from_millis(100);
 
 /// The learner and leader checks on calls, and the timer that closes streams that require a leader.
-pub(in crate::api::core) struct CallAdmission {
+pub(in crate::core) struct CallAdmission {
     raft_status: Arc<SharedRaftStatus>,
     /// The member's states when this serve core last dispatched its delayed calls.
     states: MemberStates,

@@ -5,17 +5,17 @@
 
 use super::credentials::{Credentials, CredentialsCache, UserAtCallStart, VerifiedUser};
 use super::delayed::token_index;
-use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
-use crate::api::auth::passwords::PasswordHasher;
-use crate::api::core::call::caller::Caller;
-use crate::api::core::call::table::Calls;
-use crate::api::error;
-use crate::api::method::Permission;
+use crate::auth::jwt::{self, JwtProvider, KeyFiles};
+use crate::auth::passwords::PasswordHasher;
+use crate::core::call::caller::Caller;
+use crate::core::call::table::Calls;
+use crate::error;
 use crate::limits::auth::LOGINS_WAITING_MAX;
+use crate::method::Permission;
 use ringd_config::auth::AuthConfig;
 use ringd_proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth::{AuthError, Permissions, Principal};
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
@@ -61,7 +61,7 @@ fn jwt_user<'a>(jwt: &JwtProvider, token: &[u8], permissions: &'a Permissions) -
 }
 
 /// One serve core's state for verifying tokens and passwords.
-pub(in crate::api) struct Authenticator {
+pub(crate) struct Authenticator {
     cache: CredentialsCache,
     /// The time at which the latest request message arrived, in whole seconds. Cached token verifications expire when
     /// this value changes.
@@ -76,7 +76,7 @@ pub(in crate::api) struct Authenticator {
 }
 
 impl Authenticator {
-    pub(in crate::api::core) fn new(config: &AuthConfig, log_core_epoch: Instant) -> Authenticator {
+    pub(in crate::core) fn new(config: &AuthConfig, log_core_epoch: Instant) -> Authenticator {
         Authenticator {
             cache: CredentialsCache::default(),
             now_s: 0,
@@ -88,7 +88,7 @@ impl Authenticator {
     }
 
     /// Switches from simple tokens to JWTs, and reloads the keys whenever their files change.
-    pub(in crate::api::core) fn enable_jwt(&mut self, files: KeyFiles, ttl: Duration) {
+    pub(in crate::core) fn enable_jwt(&mut self, files: KeyFiles, ttl: Duration) {
         let provider = Rc::new(JwtProvider::new(&files, ttl));
         serve::spawn(jwt::reload_periodically(Rc::downgrade(&provider), files));
         self.jwt = Some(provider);
@@ -108,7 +108,7 @@ impl Authenticator {
         (Arc::strong_count(ticket) <= LOGINS_WAITING_MAX).then(|| ticket.clone())
     }
 
-    pub(in crate::api::core) fn set_time(&mut self, now: Duration) {
+    pub(in crate::core) fn set_time(&mut self, now: Duration) {
         self.now_s = now.as_secs();
     }
 
@@ -118,7 +118,7 @@ impl Authenticator {
     }
 
     /// The credentials for a new call.
-    pub(in crate::api::core) fn credentials(
+    pub(in crate::core) fn credentials(
         &mut self,
         token: Option<&[u8]>,
         common_name: Option<&Rc<str>>,
@@ -140,7 +140,7 @@ impl Authenticator {
     }
 
     /// Verifies a token, so that [`Credentials::known_user`] names its user although no permission was checked.
-    pub(in crate::api::core) fn verify_token(&self, credentials: &Credentials, view: &View) {
+    pub(in crate::core) fn verify_token(&self, credentials: &Credentials, view: &View) {
         if let Some(permissions) = &view.permissions {
             let _ = self.identify(credentials, permissions);
         }
@@ -188,11 +188,11 @@ impl Authenticator {
 
 /// Authentication and authorization of one call. Creating this value does no user lookup.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct CallAuth<'a> {
-    pub(in crate::api::core) authenticator: &'a Authenticator,
-    pub(in crate::api::core) calls: &'a Calls,
-    pub(in crate::api::core) index: &'a SharedKeyIndex<View>,
-    pub(in crate::api::core) caller: Caller,
+pub(crate) struct CallAuth<'a> {
+    pub(in crate::core) authenticator: &'a Authenticator,
+    pub(in crate::core) calls: &'a Calls,
+    pub(in crate::core) index: &'a SharedKeyIndex<View>,
+    pub(in crate::core) caller: Caller,
 }
 
 impl<'a> CallAuth<'a> {
@@ -320,7 +320,7 @@ impl<'a> CallAuth<'a> {
     }
 
     /// The header for a proposal with this id, naming the user that apply will authorize.
-    pub(in crate::api::core) fn request_header(self, id: u64) -> Result<RequestHeader, Status> {
+    pub(in crate::core) fn request_header(self, id: u64) -> Result<RequestHeader, Status> {
         let pinned = self.index.pin();
         let mut header = RequestHeader {
             id,
@@ -335,7 +335,7 @@ impl<'a> CallAuth<'a> {
 
     /// The raft log index in the call's simple token, if the token may come from a login that this member has not
     /// applied yet.
-    pub(in crate::api::core) fn awaited_login(self) -> Option<u64> {
+    pub(in crate::core) fn awaited_login(self) -> Option<u64> {
         let credentials = self.credentials()?;
         let token = credentials
             .token
@@ -350,7 +350,7 @@ impl<'a> CallAuth<'a> {
     }
 
     /// Credentials that keep the token's user after the token expires. `None` unless the token is valid now.
-    pub(in crate::api::core) fn pinned_credentials(self) -> Option<Credentials> {
+    pub(in crate::core) fn pinned_credentials(self) -> Option<Credentials> {
         let token = self.credentials()?.token.as_ref()?;
         let index = self.index.pin();
         let principal = self.principal(index.view().permissions.as_ref()?).ok()?;
@@ -364,7 +364,7 @@ impl<'a> CallAuth<'a> {
 }
 
 /// The header for a proposal on behalf of the named user, at the auth revision of `view`. An empty name is anonymous.
-pub(in crate::api::core) fn request_header_for(view: &View, id: u64, name: &str) -> RequestHeader {
+pub(in crate::core) fn request_header_for(view: &View, id: u64, name: &str) -> RequestHeader {
     let permissions = view.permissions.as_ref().filter(|_| !name.is_empty());
     let auth_revision = permissions.map_or(0, |permissions| permissions.user(name).revision);
     RequestHeader {

@@ -10,19 +10,19 @@
 //! or a fenced one, and for a request above 32 KiB. So do a leadership transfer, a defragmentation, a downgrade, a
 //! change of the cluster's role, and a promotion that a follower forwards.
 
-use crate::api::core::call::caller::Caller;
-use crate::api::core::log::submit::read_index;
-use crate::api::core::{CallParts, CoreHandle};
-use crate::api::error;
-use crate::api::method::{Method, Permission};
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use crate::core::call::caller::Caller;
+use crate::core::log::submit::read_index;
+use crate::core::{CallParts, CoreHandle};
+use crate::error;
+use crate::method::{Method, Permission};
+use ringd_log_core::mailbox::messages::RequestDropReason;
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::state_table::Operation;
 use std::num::NonZeroU64;
 
 /// What is known of the view against which a call is checked before it proposes.
 #[derive(Clone, Copy)]
-pub(in crate::api) enum ViewBasis {
+pub(crate) enum ViewBasis {
     /// The view is current.
     Confirmed,
     /// The view has at least this applied index, and the leader is to check whether it is current.
@@ -47,7 +47,7 @@ impl ViewBasis {
 impl CallParts<'_> {
     /// The basis for a conditional proposal, if the newest view permits the call and the condition would save a
     /// ReadIndex round. In a standby cluster nearly every entry would fail the condition.
-    pub(in crate::api::core) fn assumed_basis(&self, caller: Caller) -> Option<ViewBasis> {
+    pub(in crate::core) fn assumed_basis(&self, caller: Caller) -> Option<ViewBasis> {
         let permission = self.calls.get(caller)?.method.permission();
         // The index is read first, so that no check uses an older view.
         let index = NonZeroU64::new(self.reads.index.pin().view().applied_index)?;
@@ -61,7 +61,7 @@ impl CallParts<'_> {
 
 /// Waits until this member has applied everything that was committed before the call, then checks the permission of
 /// the call's method again.
-pub(in crate::api::core) async fn confirm_permission(core: &CoreHandle, caller: Caller) -> Result<(), Status> {
+pub(in crate::core) async fn confirm_permission(core: &CoreHandle, caller: Caller) -> Result<(), Status> {
     let method = core.with_calls(|parts, _| parts.calls.get(caller).map(|state| state.method));
     let method = method.ok_or_else(error::canceled)?;
     if method.permission() == Permission::Anybody {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// The credentials that a client presented.
 #[derive(Debug, Default)]
-pub(in crate::api::core) struct Credentials {
+pub(in crate::core) struct Credentials {
     /// A simple token or a JWT.
     pub token: Option<Box<[u8]>>,
     /// The common name of the client certificate, if certificates identify users.
@@ -33,7 +33,7 @@ impl Credentials {
 /// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
 /// or changing the password does.
 #[derive(Clone, Debug)]
-pub(in crate::api::core) struct UserAtCallStart {
+pub(in crate::core) struct UserAtCallStart {
     pub name: Box<str>,
     /// The user's [`User::since`] when the call began.
     pub since: u64,
@@ -41,7 +41,7 @@ pub(in crate::api::core) struct UserAtCallStart {
 
 /// The user that a token belongs to.
 #[derive(Clone, Debug)]
-pub(in crate::api::core) struct VerifiedUser {
+pub(in crate::core) struct VerifiedUser {
     /// The auth revision and the second at which the token was verified. The result is valid only while both match.
     pub at: (u64, u64),
     pub name: Box<str>,
@@ -49,7 +49,7 @@ pub(in crate::api::core) struct VerifiedUser {
 }
 
 /// A direct-mapped cache of recent credentials, so that a token is verified once per second rather than once per call.
-pub(in crate::api::core) struct CredentialsCache {
+pub(in crate::core) struct CredentialsCache {
     /// The cached credentials, each with the second in which it was created.
     recent: Vec<(u64, Rc<Credentials>)>,
     /// Shared credentials for anonymous callers.

@@ -4,15 +4,15 @@
 //! * A client may log in on one member and continue on another. A simple token ends with the index of the log entry
 //!   before its login. The token of another cluster may name any index, so a ReadIndex round ends the wait too.
 
-use crate::api::core::call::caller::Caller;
-use crate::api::method::Method;
+use crate::core::call::caller::Caller;
 use crate::limits::{API_DELAYED_REQUESTS, API_HELD_BYTES};
+use crate::method::Method;
 use bytes::Bytes;
 use std::time::Duration;
 
 /// The condition that a delayed request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api::core) enum Awaited {
+pub(in crate::core) enum Awaited {
     /// The member has caught up after startup.
     Readiness,
     /// The member has applied the entry after this index, or all that were committed.
@@ -20,7 +20,7 @@ pub(in crate::api::core) enum Awaited {
 }
 
 /// A request message, or the end of a request stream, that has not been dispatched yet.
-pub(in crate::api::core) struct DelayedRequest {
+pub(in crate::core) struct DelayedRequest {
     pub awaited: Awaited,
     pub since: Duration,
     pub caller: Caller,
@@ -37,7 +37,7 @@ impl DelayedRequest {
 
 /// The delayed requests of one serve core, in order of arrival.
 #[derive(Default)]
-pub(in crate::api::core) struct DelayedRequests {
+pub(in crate::core) struct DelayedRequests {
     requests: Vec<DelayedRequest>,
     bytes: usize,
 }
@@ -89,7 +89,7 @@ impl DelayedRequests {
 }
 
 /// The log index at the end of a simple token.
-pub(in crate::api::core) fn token_index(token: &[u8]) -> Option<u64> {
+pub(in crate::core) fn token_index(token: &[u8]) -> Option<u64> {
     let (_, index) = std::str::from_utf8(token).ok()?.split_once('.')?;
     index.parse().ok()
 }

@@ -1,18 +1,18 @@
 //! Assigns calls to flows, applies rate limits, and records how long calls have waited.
 
-use crate::api::core::CallParts;
-use crate::api::core::call::caller::Caller;
-use crate::api::core::keyed::KeyedRequest;
-use crate::api::error;
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use crate::core::CallParts;
+use crate::core::call::caller::Caller;
+use crate::core::keyed::KeyedRequest;
+use crate::error;
 use ringd_flow::Flow;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::messages::RequestDropReason;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 
 impl CallParts<'_> {
     /// Assigns a request, and the connection that is being read, to the flow of its user and `key`.
-    pub(in crate::api) fn classify(&mut self, caller: Caller, key: &[u8]) -> Flow {
+    pub(crate) fn classify(&mut self, caller: Caller, key: &[u8]) -> Flow {
         let Some(state) = self.calls.get_mut(caller) else {
             return Flow::default();
         };
@@ -26,7 +26,7 @@ impl CallParts<'_> {
     }
 
     /// Classifies a decoded KV request of `bytes`, and fails if it exceeds a rate limit.
-    pub(in crate::api) fn admit_keyed(
+    pub(crate) fn admit_keyed(
         &mut self,
         net: &Net,
         caller: Caller,
@@ -42,7 +42,7 @@ impl CallParts<'_> {
     }
 
     /// Whether this member's users and roles permit a request.
-    pub(in crate::api) fn is_permitted(&self, caller: Caller, request: KeyedRequest<'_>) -> bool {
+    pub(crate) fn is_permitted(&self, caller: Caller, request: KeyedRequest<'_>) -> bool {
         let pinned = self.reads.index.pin();
         pinned.view().permissions.as_ref().is_none_or(|permissions| {
             let user = self.auth(caller).principal(permissions);
@@ -51,7 +51,7 @@ impl CallParts<'_> {
     }
 
     /// Counts a classified request of `bytes` against the rate limits, and fails if it exceeds one.
-    pub(in crate::api) fn check_rate(
+    pub(crate) fn check_rate(
         &self,
         net: &Net,
         caller: Caller,
@@ -86,12 +86,7 @@ impl CallParts<'_> {
     }
 
     /// Like [`Self::check_rate`], for a proposal that names no key.
-    pub(in crate::api::core) fn check_keyless_rate(
-        &self,
-        net: &Net,
-        caller: Caller,
-        bytes: usize,
-    ) -> Result<(), Status> {
+    pub(in crate::core) fn check_keyless_rate(&self, net: &Net, caller: Caller, bytes: usize) -> Result<(), Status> {
         let Some(state) = self
             .calls
             .get(caller)

@@ -1,11 +1,11 @@
 //! Runs bcrypt and JWT signatures off the serve core, a bounded number at a time.
 
-use crate::api::core::CoreHandle;
-use crate::api::error;
+use crate::core::CoreHandle;
+use crate::error;
 use crate::limits::auth::LOGIN_WAIT_MAX;
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_log_core::mailbox::messages::RequestDropReason;
+use ringd_reactor::serve::{self, Either};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve::{self, Either};
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 

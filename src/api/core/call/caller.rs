@@ -2,14 +2,14 @@
 
 use crate::limits::API_DIRECT_BYTES;
 use bytes::Bytes;
+use ringd_grpc_server::{Call, ConnectionKey, Net, ResponseMemoryPermit};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::SendError;
-use ringd_runtime::net::{Call, ConnectionKey, Net, ResponseMemoryPermit};
 
 /// Identifies a call and its [`CallState`](super::table::CallState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Caller {
-    pub(in crate::api::core) call: Call,
+pub struct Caller {
+    pub(in crate::core) call: Call,
     /// The key of the call's state in this thread's table of open calls.
     pub tag: u64,
 }

@@ -2,37 +2,37 @@
 
 use super::caller::Caller;
 use super::table::{CallState, RequestState, WatchOwner};
-use crate::api::core::ApiCore;
-use crate::api::core::access::admission::CallAdmission;
-use crate::api::core::access::credentials::Credentials;
-use crate::api::core::access::delayed::{Awaited, DelayedRequest};
-use crate::api::core::log::submit::read_index;
-use crate::api::core::observers::observe::RefusedCall;
-use crate::api::core::observers::request_prefix::has_keys;
-use crate::api::core::observers::spans::SpanContext;
-use crate::api::error;
-use crate::api::http::access;
-use crate::api::http::response::ListenerRole;
-use crate::api::method::Method;
+use crate::core::ApiCore;
+use crate::core::access::admission::CallAdmission;
+use crate::core::access::credentials::Credentials;
+use crate::core::access::delayed::{Awaited, DelayedRequest};
+use crate::core::log::submit::read_index;
+use crate::core::observers::observe::RefusedCall;
+use crate::core::observers::request_prefix::has_keys;
+use crate::core::observers::spans::SpanContext;
+use crate::error;
+use crate::http::access;
+use crate::http::response::ListenerRole;
 use crate::limits::REPLACED_STORE_GRACE;
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_grpc_server::limits::NET_TICK;
+use ringd_grpc_server::{Call, ClientInfo, ConnectionKey, Gate, HttpExchangeId, Net, RequestHandler};
+use ringd_log_core::mailbox::messages::Request;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::RangeRequest;
 use ringd_proto::health::HealthCheckRequest;
 use ringd_proto::v3electionpb::LeaderRequest;
+use ringd_reactor::serve::{self, SocketStream};
 use ringd_rpc::grpc::{Code, Metadata, Request as GrpcRequest, Status};
 use ringd_rpc::http::http1;
-use ringd_runtime::limits::NET_TICK;
-use ringd_runtime::net::{Call, ClientInfo, ConnectionKey, Gate, HttpExchangeId, Net, RequestHandler};
-use ringd_runtime::reactor::serve::{self, SocketStream};
 use ringd_state_machine::state_table::Permit;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The parsed request headers of a call.
-pub(crate) enum ParsedHeaders {
+pub enum ParsedHeaders {
     /// A call of a known method that has passed the checks on its headers.
     Known(AcceptedCallHeaders),
     /// A call that is rejected with this status. If its method is known, that and its credentials are audited.
@@ -40,7 +40,7 @@ pub(crate) enum ParsedHeaders {
 }
 
 /// The fields of a [`CallState`] that come from the request headers.
-pub(crate) struct AcceptedCallHeaders {
+pub struct AcceptedCallHeaders {
     method: Method,
     /// Whether the `client-api-version` metadata is absent or valid UTF-8. If not, a unary call is rejected when its
     /// message arrives.
@@ -384,7 +384,7 @@ impl RequestHandler for ApiCore {
     fn idle_timeout(&self, listener: usize) -> Option<Duration> {
         // etcd keeps idle connections to a peer until the peer closes them, and a firewall may forget them meanwhile.
         let is_peer = self.env.settings.http.listener_roles.get(listener) == Some(&ListenerRole::Peer);
-        is_peer.then_some(crate::limits::transport::CONNECTION_IO_TIMEOUT)
+        is_peer.then_some(ringd_peers::limits::transport::CONNECTION_IO_TIMEOUT)
     }
 
     fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
@@ -549,7 +549,7 @@ impl ApiCore {
     }
 
     /// Dispatches the delayed requests that can be served now, and fails those that have waited too long.
-    pub(in crate::api) fn resume_delayed(&mut self, net: &mut Net) {
+    pub(crate) fn resume_delayed(&mut self, net: &mut Net) {
         self.admission.update_states(net.now());
         let gate = self.admission.gate();
         if gate != Gate::Open {
@@ -602,13 +602,13 @@ impl ApiCore {
     }
 
     /// Whether clients' balancers should send calls to this member.
-    pub(in crate::api) fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.admission.gate() == Gate::Open
     }
 
     /// Switches to the newest store, if a raft snapshot has replaced the one that this thread reads. Called before
     /// anything is read for a request or a reply.
-    pub(in crate::api) fn follow_store(&mut self) {
+    pub(crate) fn follow_store(&mut self) {
         while self.reads.switch_store() {
             let services = self.services;
             services.store_replaced(self);
@@ -627,7 +627,7 @@ impl ApiCore {
     /// Fails the streams that require a leader, once there has been no leader for a while. After a while out of
     /// service, fails all endless streams, with a status after which clients resume them elsewhere. Called
     /// periodically.
-    pub(crate) fn end_leaderless(&mut self, net: &mut Net) {
+    pub fn end_leaderless(&mut self, net: &mut Net) {
         if !self.admission.poll_leaderless(net.now()) {
             return;
         }

@@ -5,6 +5,6 @@ pub(super) mod context;
 pub(super) mod dispatch;
 mod moves;
 pub(super) mod respond;
-pub(in crate::api) mod slots;
-pub(in crate::api) mod table;
+pub(crate) mod slots;
+pub(crate) mod table;
 pub(super) mod task_requests;

@@ -3,17 +3,17 @@
 
 use super::caller::Caller;
 use super::table::{CallState, RequestState, WatchOwner};
-use crate::api::core::ApiCore;
-use crate::api::core::access::credentials::{Credentials, UserAtCallStart, VerifiedUser};
-use crate::api::core::observers::call_metrics::CallTimestamps;
-use crate::api::core::observers::slow_log::RaftWaitProgress;
-use crate::api::core::observers::spans::SpanContext;
-use crate::api::core::watch::watches::MovedWatches;
-use crate::api::leases::requests::LeaseRequests;
-use crate::api::method::Method;
+use crate::core::ApiCore;
+use crate::core::access::credentials::{Credentials, UserAtCallStart, VerifiedUser};
+use crate::core::observers::call_metrics::CallTimestamps;
+use crate::core::observers::slow_log::RaftWaitProgress;
+use crate::core::observers::spans::SpanContext;
+use crate::core::watch::watches::MovedWatches;
+use crate::leases::requests::LeaseRequests;
+use crate::method::Method;
 use ringd_flow::Flow;
-use ringd_runtime::limits::placement::{MOVE_DRAIN_TIMEOUT, MOVED_CALLS_MAX};
-use ringd_runtime::net::{Call, CallMover, ConnectionKey, MoveReadiness, Net};
+use ringd_grpc_server::{Call, CallMover, ConnectionKey, MoveReadiness, Net};
+use ringd_reactor::limits::placement::{MOVE_DRAIN_TIMEOUT, MOVED_CALLS_MAX};
 use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// A call between two serve cores: its [`CallState`] and [`Credentials`], without the values that cannot leave their
 /// thread.
-pub(crate) struct MovedCall {
+pub struct MovedCall {
     method: Method,
     flow: Flow,
     request: RequestState,

@@ -1,18 +1,18 @@
 //! Completes calls: sends the response or the error, and releases the call's state.
 
 use super::caller::Caller;
-use crate::api::core::CallParts;
-use crate::api::core::watch::watches::Watches;
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::CallParts;
+use crate::core::watch::watches::Watches;
+use crate::error;
 use crate::limits::API_PART_BYTES;
+use crate::method::Method;
 use prost::Message;
+use ringd_grpc_server::Net;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
 
 impl CallParts<'_> {
     /// Completes a unary call with a response of any length.
-    pub(in crate::api) fn respond(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
+    pub(crate) fn respond(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
         let length = message.encoded_len();
         if length > API_PART_BYTES {
             let sent = self.respond_bytes(net, caller, &message.encode_to_vec());
@@ -28,13 +28,7 @@ impl CallParts<'_> {
     }
 
     /// Completes a unary call immediately with a short message of `length` bytes, which `write` appends.
-    pub(in crate::api) fn reply(
-        &mut self,
-        net: &mut Net,
-        caller: Caller,
-        length: usize,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
+    pub(crate) fn reply(&mut self, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
         // Fails only if the call has been closed.
         let _ = caller.reply(net, length, |out| {
             write(out);
@@ -46,14 +40,14 @@ impl CallParts<'_> {
     }
 
     /// Completes a call with a status and no further message. A watch stream needs [`Self::fail_with_watches`].
-    pub(in crate::api) fn fail(&mut self, net: &mut Net, caller: Caller, status: &Status) {
+    pub(crate) fn fail(&mut self, net: &mut Net, caller: Caller, status: &Status) {
         // Sending fails only if the call has been closed.
         let _ = caller.finish(net, status);
         self.complete(net, caller, Err(status));
     }
 
     /// Fails the call if `result` is an error.
-    pub(in crate::api) fn fail_if(&mut self, net: &mut Net, caller: Caller, result: Result<(), Status>) {
+    pub(crate) fn fail_if(&mut self, net: &mut Net, caller: Caller, result: Result<(), Status>) {
         if let Err(status) = result {
             self.fail(net, caller, &status);
         }
@@ -61,26 +55,20 @@ impl CallParts<'_> {
 
     /// Releases the state of a call whose response has been sent. `length` is the number of response bytes not yet
     /// counted in the metrics.
-    pub(in crate::api::core) fn complete_ok(&mut self, net: &Net, caller: Caller, length: usize) {
+    pub(in crate::core) fn complete_ok(&mut self, net: &Net, caller: Caller, length: usize) {
         self.env.metrics.count_sent_bytes(length);
         self.complete(net, caller, Ok(length));
     }
 
     /// Like [`Self::fail`], for a call that may be a watch stream.
-    pub(in crate::api) fn fail_with_watches(
-        &mut self,
-        watches: &mut Watches,
-        net: &mut Net,
-        caller: Caller,
-        status: &Status,
-    ) {
+    pub(crate) fn fail_with_watches(&mut self, watches: &mut Watches, net: &mut Net, caller: Caller, status: &Status) {
         // Sending fails only if the call has been closed.
         let _ = caller.finish(net, status);
         self.complete_with_watches(watches, net, caller, status);
     }
 
     /// Releases the state of a call that has ended with `status`, and its watches if it is a watch stream.
-    pub(in crate::api::core) fn complete_with_watches(
+    pub(in crate::core) fn complete_with_watches(
         &mut self,
         watches: &mut Watches,
         net: &Net,

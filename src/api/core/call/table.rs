@@ -2,28 +2,28 @@
 
 use super::caller::Caller;
 use super::task_requests::{HeldRequest, TaskRequests};
-use crate::api::core::access::credentials::Credentials;
-use crate::api::core::observers::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
-use crate::api::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
-use crate::api::core::observers::spans::{SpanContext, Tracer};
-use crate::api::error;
-use crate::api::leases::requests::{LeaseRequest, LeaseRequests, RenewalResult};
-use crate::api::method::{Method, Permission};
+use crate::core::access::credentials::Credentials;
+use crate::core::observers::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
+use crate::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
+use crate::core::observers::spans::{SpanContext, Tracer};
+use crate::error;
+use crate::leases::requests::{LeaseRequest, LeaseRequests, RenewalResult};
+use crate::method::{Method, Permission};
 use bytes::Bytes;
-use ringd_base::io::ordered_slab::OrderedSlab;
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
 use ringd_flow::{Flow, Wait, WaitReason};
+use ringd_grpc_server::{Call, Charge};
+use ringd_log_core::mailbox::messages::RequestDropReason;
+use ringd_memory::ordered_slab::OrderedSlab;
+use ringd_reactor::limits::WAIT_MIN;
+use ringd_reactor::serve::{self, Notify};
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::limits::flow::WAIT_MIN;
-use ringd_runtime::net::{Call, Charge};
-use ringd_runtime::reactor::serve::{self, Notify};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How much of a call's request side has arrived.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::api) enum RequestState {
+pub(crate) enum RequestState {
     /// No request message has arrived yet.
     Awaiting,
     /// At least one request message has arrived.
@@ -36,7 +36,7 @@ pub(in crate::api) enum RequestState {
 
 impl RequestState {
     /// Records the arrival of a message. Returns whether it is the first.
-    pub(in crate::api::core) fn receive(&mut self) -> bool {
+    pub(in crate::core) fn receive(&mut self) -> bool {
         let is_first = matches!(self, RequestState::Awaiting);
         if is_first {
             *self = RequestState::Received;
@@ -53,47 +53,47 @@ impl RequestState {
 }
 
 /// The state of an open call.
-pub(in crate::api) struct CallState {
-    pub(in crate::api::core) call: Call,
+pub(crate) struct CallState {
+    pub(in crate::core) call: Call,
     pub method: Method,
     /// The flow of the latest request message.
-    pub(in crate::api::core) flow: Flow,
+    pub(in crate::core) flow: Flow,
     /// The Lock or Election call that has made this call in process.
-    pub(in crate::api::core) parent: Option<Caller>,
+    pub(in crate::core) parent: Option<Caller>,
     /// The token of the latest proposal that was sent to the log core for this call, or for a call whose parent it is.
-    pub(in crate::api::core) proposal: Option<u64>,
+    pub(in crate::core) proposal: Option<u64>,
     pub request: RequestState,
     /// The keep-alives, or the TTL query, that have no response yet.
     pub leases: LeaseRequests,
     /// Whether the delivery of this stream's further request messages is paused, for backpressure.
     pub paused: bool,
-    pub(in crate::api::core) times: CallTimestamps,
-    pub(in crate::api::core) progress: RaftWaitProgress,
+    pub(in crate::core) times: CallTimestamps,
+    pub(in crate::core) progress: RaftWaitProgress,
     /// The client's address; `None` on a Unix socket. Kept here, because a call can outlive its connection.
-    pub(in crate::api::core) address: Option<SocketAddr>,
+    pub(in crate::core) address: Option<SocketAddr>,
     /// The common name of the connection's client certificate. Only for logs: `credentials` decide what is allowed.
-    pub(in crate::api::core) certificate: Option<Rc<str>>,
+    pub(in crate::core) certificate: Option<Rc<str>>,
     /// The size of the latest request message.
-    pub(in crate::api::core) request_length: usize,
+    pub(in crate::core) request_length: usize,
     /// The size of a response that is being sent in parts, or the total size of the messages a stream has sent so far.
-    pub(in crate::api::core) response_length: usize,
+    pub(in crate::core) response_length: usize,
     /// The call's deadline, from the client's `grpc-timeout`.
-    pub(in crate::api::core) deadline: Option<Duration>,
+    pub(in crate::core) deadline: Option<Duration>,
     /// Wakes the call's task when there is send capacity or the call completes.
-    pub(in crate::api::core) writable: Option<Rc<Notify>>,
+    pub(in crate::core) writable: Option<Rc<Notify>>,
     /// Whether the `client-api-version` metadata is absent or valid UTF-8.
-    pub(in crate::api::core) has_version: bool,
+    pub(in crate::core) has_version: bool,
     /// Whether the call has that metadata, which etcd's Go client sends.
-    pub(in crate::api::core) is_go_client: bool,
+    pub(in crate::core) is_go_client: bool,
     /// Whether the call has `ringd-redials: true` in its metadata: its client looks for another member by itself.
-    pub(in crate::api::core) redials: bool,
+    pub(in crate::core) redials: bool,
     /// Whether the call has `hasleader: true` in its metadata.
-    pub(in crate::api::core) wants_leader: bool,
+    pub(in crate::core) wants_leader: bool,
     /// Whether the call has `ringd-allow-stale: true` in its metadata.
-    pub(in crate::api::core) allows_stale: bool,
+    pub(in crate::core) allows_stale: bool,
     /// The trace context, if the call is traced.
-    pub(in crate::api::core) span_context: Option<Box<SpanContext>>,
-    pub(in crate::api::core) credentials: Rc<Credentials>,
+    pub(in crate::core) span_context: Option<Box<SpanContext>>,
+    pub(in crate::core) credentials: Rc<Credentials>,
     pub watcher: WatchOwner,
     /// The charge to the call's connection for its watches, or for the message in [`RequestState::Held`].
     pub charge: Charge,
@@ -101,7 +101,7 @@ pub(in crate::api) struct CallState {
 
 /// The recipient of a watch stream's events.
 #[derive(Default)]
-pub(in crate::api) struct WatchOwner {
+pub(crate) struct WatchOwner {
     /// Set once authentication has required a user.
     pub user: Option<Box<str>>,
     /// The auth revision at which that user or its password was created, as of the stream's login.
@@ -114,12 +114,7 @@ pub(in crate::api) struct WatchOwner {
 
 impl CallState {
     /// The state of a call that starts `now`.
-    pub(in crate::api::core) fn new(
-        call: Call,
-        method: Method,
-        now: Duration,
-        credentials: Rc<Credentials>,
-    ) -> CallState {
+    pub(in crate::core) fn new(call: Call, method: Method, now: Duration, credentials: Rc<Credentials>) -> CallState {
         CallState {
             call,
             method,
@@ -150,19 +145,19 @@ impl CallState {
     }
 
     /// Charges the connection for a task of `bytes`, and for its request if the client can keep the task waiting.
-    pub(in crate::api::core) fn charge_task(&self, bytes: usize) -> Charge {
+    pub(in crate::core) fn charge_task(&self, bytes: usize) -> Charge {
         use Method::{Campaign, Lock, Observe, Range, RangeStream};
         let may_wait = matches!(self.method, Range | RangeStream | Lock | Campaign | Observe);
         self.charge
             .another(bytes + if may_wait { self.request_length } else { 0 })
     }
 
-    pub(in crate::api) fn allows_stale(&self) -> bool {
+    pub(crate) fn allows_stale(&self) -> bool {
         self.allows_stale
     }
 
     /// The caller's name for logs and load reports: its user if that has been verified, or else its certificate's name.
-    pub(in crate::api::core) fn known_user(&self) -> &str {
+    pub(in crate::core) fn known_user(&self) -> &str {
         match self.credentials.known_user() {
             "" => self.certificate.as_deref().unwrap_or_default(),
             user => user,
@@ -171,7 +166,7 @@ impl CallState {
 }
 
 /// Formats a client's address for logs and load reports.
-pub(in crate::api::core) fn address_text(address: Option<SocketAddr>) -> String {
+pub(in crate::core) fn address_text(address: Option<SocketAddr>) -> String {
     match address {
         Some(address) => SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
         None => "unix".to_string(),
@@ -179,20 +174,20 @@ pub(in crate::api::core) fn address_text(address: Option<SocketAddr>) -> String 
 }
 
 /// The open calls of a serve core, with the metrics, slow log and tracing of their completion.
-pub(in crate::api) struct Calls {
+pub(crate) struct Calls {
     states: OrderedSlab<CallState>,
     task_requests: TaskRequests,
     /// The sum of all calls' [`LeaseRequests::count`].
     lease_requests: usize,
     /// Calls that completed in this loop iteration.
     completed: Vec<CompletedCall>,
-    pub(in crate::api::core) slow_log: SlowLog,
-    pub(in crate::api::core) tracer: Option<Tracer>,
+    pub(in crate::core) slow_log: SlowLog,
+    pub(in crate::core) tracer: Option<Tracer>,
     metrics: LocalMetrics,
 }
 
 impl Calls {
-    pub(in crate::api::core) fn new(slow_log: SlowLog, metrics: LocalMetrics) -> Calls {
+    pub(in crate::core) fn new(slow_log: SlowLog, metrics: LocalMetrics) -> Calls {
         Calls {
             states: OrderedSlab::default(),
             task_requests: TaskRequests::default(),
@@ -205,14 +200,14 @@ impl Calls {
     }
 
     /// Adds a call that has started.
-    pub(in crate::api::core) fn insert(&mut self, state: CallState) -> Caller {
+    pub(in crate::core) fn insert(&mut self, state: CallState) -> Caller {
         let call = state.call;
         let tag = self.states.insert(state) as u64;
         Caller { call, tag }
     }
 
     /// Removes a call that continues on another serve core.
-    pub(in crate::api::core) fn remove(&mut self, caller: Caller) {
+    pub(in crate::core) fn remove(&mut self, caller: Caller) {
         self.states.remove(caller.tag as usize);
     }
 
@@ -244,7 +239,7 @@ impl Calls {
     }
 
     /// Wakes all tasks that wait for send capacity, so that they check their deadlines.
-    pub(in crate::api::core) fn wake_tasks(&self) {
+    pub(in crate::core) fn wake_tasks(&self) {
         let tasks = self.states.iter().filter_map(|(_, state)| state.writable.as_ref());
         tasks.for_each(|task| task.notify());
     }
@@ -257,7 +252,7 @@ impl Calls {
     }
 
     /// Buffers a call's message until its client half-closes. Fails if its connection holds too much.
-    pub(in crate::api::core) fn hold(&mut self, caller: Caller, message: &[u8]) -> Result<(), Status> {
+    pub(in crate::core) fn hold(&mut self, caller: Caller, message: &[u8]) -> Result<(), Status> {
         let Some(state) = self.get_mut(caller) else {
             return Ok(());
         };
@@ -271,7 +266,7 @@ impl Calls {
     }
 
     /// Takes the request message that `hold` buffered until the client half-closed.
-    pub(in crate::api::core) fn release(&mut self, caller: Caller) -> Option<Bytes> {
+    pub(in crate::core) fn release(&mut self, caller: Caller) -> Option<Bytes> {
         let state = self.get_mut(caller)?;
         let message = state.request.take_held()?;
         state.charge.set(0);
@@ -317,7 +312,7 @@ impl Calls {
 
     /// Removes a completed call and wakes its task; `result` is the response size in bytes, or the error. Returns the
     /// call's method, or `None` if the call had already completed.
-    pub(in crate::api::core) fn complete(
+    pub(in crate::core) fn complete(
         &mut self,
         caller: Caller,
         now: Duration,
@@ -361,7 +356,7 @@ impl Calls {
     }
 
     /// Moves the calls completed in this loop iteration into the metrics.
-    pub(in crate::api::core) fn flush_metrics(&mut self, now: Duration) {
+    pub(in crate::core) fn flush_metrics(&mut self, now: Duration) {
         self.metrics.count_completed(self.completed.drain(..), now);
     }
 
@@ -375,12 +370,12 @@ impl Calls {
     }
 
     /// The flow of a call.
-    pub(in crate::api::core) fn flow_of(&self, caller: Caller) -> Flow {
+    pub(in crate::core) fn flow_of(&self, caller: Caller) -> Flow {
         self.get(caller).map(|state| state.flow).unwrap_or_default()
     }
 
     /// Adds to a call's wait, for the metrics, the slow request log and load measurements.
-    pub(in crate::api::core) fn add_wait(&mut self, caller: Caller, wait: Wait) {
+    pub(in crate::core) fn add_wait(&mut self, caller: Caller, wait: Wait) {
         if wait.time >= WAIT_MIN
             && let Some(state) = self.get_mut(caller)
         {
@@ -390,7 +385,7 @@ impl Calls {
     }
 
     /// Adds the time that the running task has waited for the CPU to a call's wait.
-    pub(in crate::api::core) fn add_cpu_wait(&mut self, caller: Caller) {
+    pub(in crate::core) fn add_cpu_wait(&mut self, caller: Caller) {
         let time = serve::waited();
         let reason = WaitReason::Cpu;
         self.add_wait(caller, Wait { time, reason });

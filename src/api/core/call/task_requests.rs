@@ -9,13 +9,13 @@ use std::rc::Rc;
 
 /// The bytes that the tasks of one serve core hold.
 #[derive(Default)]
-pub(in crate::api::core) struct TaskRequests {
+pub(in crate::core) struct TaskRequests {
     open: Rc<Cell<usize>>,
     others: Rc<Cell<usize>>,
 }
 
 /// Counts a request until it is dropped. It belongs to the task, which can outlive a canceled call.
-pub(in crate::api) struct HeldRequest {
+pub(crate) struct HeldRequest {
     total: Rc<Cell<usize>>,
     bytes: usize,
 }

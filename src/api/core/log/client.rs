@@ -4,26 +4,26 @@
 use super::outbox::ProposalOutbox;
 use super::read_index::ReadIndexQueue;
 use super::waiter::Waiter;
-use crate::api::core::ApiSettings;
-use crate::api::error;
+use crate::core::ApiSettings;
+use crate::error;
 use crate::limits::{API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use ringd_base::io::ordered_slab::OrderedSlab;
-use ringd_base::varint::{put_varint, varint_length};
-use ringd_engine::limits::PROGRESS_HINTS_PER_MESSAGE;
-use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_flow::limits::API_WAITING_BYTES;
 use ringd_flow::{BacklogShare, WatchPressure, WriteBacklog, WriteCost};
+use ringd_grpc_server::ConnectionKey;
+use ringd_log_core::limits::PROGRESS_HINTS_PER_MESSAGE;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_memory::ordered_slab::OrderedSlab;
 use ringd_proto::depth::NormalForm;
 use ringd_proto::etcdserverpb::{RequestHeader, TxnRequest};
+use ringd_reactor::mailbox::{SendError, Sender};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::ConnectionKey;
-use ringd_runtime::reactor::mailbox::{SendError, Sender};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::mvcc::watch::{ProgressHint, ProgressHintMessage};
 use ringd_state_machine::state::delta::{DeltaEncoder, GuardedPut};
 use ringd_storage::pages::prefetch::prefetch_ahead_of;
+use ringd_wire_format::varint::{put_varint, varint_length};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ const REQUEST_ID_MASK: u64 = (1 << 48) - 1;
 const HEADER_FIELD: u32 = 100;
 
 /// A client's write, to be wrapped in an `InternalRaftRequest` without being encoded again.
-pub(in crate::api) struct Proposal<'a> {
+pub(crate) struct Proposal<'a> {
     /// The request's protobuf field number in `InternalRaftRequest`.
     pub field: u32,
     pub message: &'a NormalForm,
@@ -52,7 +52,7 @@ pub(in crate::api) struct Proposal<'a> {
 
 /// A write that this member's users and roles do not permit.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct Denial {
+pub(crate) struct Denial {
     pub(super) error: AuthError,
     pub(super) auth_revision: u64,
 }
@@ -76,7 +76,7 @@ struct ProgressHintOutbox {
 }
 
 /// Sends one serve core's requests to the log core, and tracks them until their replies arrive.
-pub(in crate::api) struct LogClient {
+pub(crate) struct LogClient {
     to_log_core: Sender<Request, 1>,
     /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
     /// that expect no reply.
@@ -87,9 +87,9 @@ pub(in crate::api) struct LogClient {
     generation: u32,
     timeout: Duration,
 
-    pub(in crate::api::core) writes: WriteBacklog<ConnectionKey>,
+    pub(in crate::core) writes: WriteBacklog<ConnectionKey>,
     pub(super) outbox: ProposalOutbox,
-    pub(in crate::api::core) read_index: ReadIndexQueue,
+    pub(in crate::core) read_index: ReadIndexQueue,
     hints: ProgressHintOutbox,
 
     member_id: u64,
@@ -104,7 +104,7 @@ pub(in crate::api) struct LogClient {
 
 impl LogClient {
     /// Creates the client through which serve core number `core` sends requests to the log core.
-    pub(in crate::api::core) fn new(to_log_core: Sender<Request, 1>, settings: &ApiSettings, core: usize) -> LogClient {
+    pub(in crate::core) fn new(to_log_core: Sender<Request, 1>, settings: &ApiSettings, core: usize) -> LogClient {
         LogClient {
             to_log_core,
             backlog: VecDeque::new(),
@@ -133,7 +133,7 @@ impl LogClient {
     }
 
     /// Encodes the log entry for a proposal. Fails if it exceeds `--max-request-bytes`.
-    pub(in crate::api::core) fn encode_entry(
+    pub(in crate::core) fn encode_entry(
         &mut self,
         header: &RequestHeader,
         proposal: &Proposal<'_>,
@@ -159,7 +159,7 @@ impl LogClient {
 
     /// Whether a request of `bytes` bytes may be sent to the log core. The limit bounds memory use when that thread
     /// falls behind.
-    pub(in crate::api::core) fn has_capacity(&self, bytes: usize) -> bool {
+    pub(in crate::core) fn has_capacity(&self, bytes: usize) -> bool {
         let used = self.writes.bytes();
         (used == 0 || bytes == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
     }
@@ -180,7 +180,7 @@ impl LogClient {
     }
 
     /// Reports a change of the watches' lag. It replaces a report that still waits, so that they cannot pile up.
-    pub(in crate::api::core) fn report_watch_pressure(&mut self, pressure: WatchPressure) {
+    pub(in crate::core) fn report_watch_pressure(&mut self, pressure: WatchPressure) {
         self.backlog
             .retain(|request| !matches!(request, Request::WatchPressure(_)));
         self.post(Request::WatchPressure(pressure));
@@ -207,7 +207,7 @@ impl LogClient {
     }
 
     /// Moves as many backlogged requests as fit into the log core's mailbox, and wakes that thread.
-    pub(in crate::api::core) fn flush(&mut self) {
+    pub(in crate::core) fn flush(&mut self) {
         let is_urgent = std::mem::take(&mut self.has_urgent) || !self.backlog.is_empty();
         while let Some(request) = self.backlog.pop_front() {
             if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
@@ -223,7 +223,7 @@ impl LogClient {
     }
 
     /// Takes the call or task that waits for the reply with this token; `None` if the request has timed out.
-    pub(in crate::api::core) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
+    pub(in crate::core) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
         self.is_in_flight(token)
             .then(|| self.remove(token as u32 as usize, now))
     }
@@ -243,12 +243,12 @@ impl LogClient {
     }
 
     /// The table keys of all requests in flight to the log core.
-    pub(in crate::api::core) fn keys(&self) -> Vec<usize> {
+    pub(in crate::core) fn keys(&self) -> Vec<usize> {
         self.in_flight.iter().map(|(key, _)| key).collect()
     }
 
     /// The table keys of the in-flight requests that have timed out.
-    pub(in crate::api::core) fn expired_keys(&self, now: Duration, compact_revision: i64) -> Vec<usize> {
+    pub(in crate::core) fn expired_keys(&self, now: Duration, compact_revision: i64) -> Vec<usize> {
         let expired = self.in_flight.iter().filter(|(_, request)| {
             request.since + self.timeout <= now && request.waiter.can_time_out(compact_revision)
         });
@@ -256,7 +256,7 @@ impl LogClient {
     }
 
     /// Removes an in-flight request, and returns the call or task that waits for its reply.
-    pub(in crate::api::core) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
+    pub(in crate::core) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
         let PendingRaftRequest {
             waiter, since, share, ..
         } = self.in_flight.remove(key).expect("the key of a request in flight");
@@ -267,7 +267,7 @@ impl LogClient {
     }
 
     /// Asks for the progress hints of other serve cores and members, unless that was done recently.
-    pub(in crate::api::core) fn subscribe_to_hints(&mut self, now: Duration) {
+    pub(in crate::core) fn subscribe_to_hints(&mut self, now: Duration) {
         if now >= self.hints.resubscribe_at {
             self.hints.subscribes = true;
             self.hints.resubscribe_at = now + PROGRESS_HINT_RESUBSCRIBE;
@@ -275,7 +275,7 @@ impl LogClient {
     }
 
     /// Queues a progress hint for the other serve cores and members.
-    pub(in crate::api::core) fn queue_hint(&mut self, hint: ProgressHint) {
+    pub(in crate::core) fn queue_hint(&mut self, hint: ProgressHint) {
         if self.hints.hints.len() == PROGRESS_HINTS_PER_MESSAGE {
             self.send_hints();
         }
@@ -285,7 +285,7 @@ impl LogClient {
     }
 
     /// Sends the hints of this loop iteration. A lost hint only makes a client wait as long as it does on etcd.
-    pub(in crate::api::core) fn send_hints(&mut self) {
+    pub(in crate::core) fn send_hints(&mut self) {
         if std::mem::take(&mut self.hints.subscribes) {
             let subscribe = ProgressHintMessage::Subscribe;
             self.post_or_drop(Request::ProgressHints(subscribe));

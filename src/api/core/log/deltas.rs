@@ -15,20 +15,15 @@
 //! * `never`: the member does not advertise the feature, which turns it off for the cluster. No delta entry reaches its
 //!   WAL, but it replays those that are there.
 
-use crate::api::core::CallParts;
-use crate::api::core::call::caller::Caller;
+use crate::core::CallParts;
+use crate::core::call::caller::Caller;
 use bytes::Bytes;
 use ringd_state_machine::state::delta::{GuardedPut, find_base};
 use ringd_storage::pages::RecordId;
 
 impl CallParts<'_> {
     /// The delta entry for `entry`, if it is worth proposing. A base that is not in memory is not waited for.
-    pub(in crate::api::core) fn encode_delta(
-        &mut self,
-        caller: Caller,
-        entry: &[u8],
-        put: &GuardedPut,
-    ) -> Option<Bytes> {
+    pub(in crate::core) fn encode_delta(&mut self, caller: Caller, entry: &[u8], put: &GuardedPut) -> Option<Bytes> {
         let pinned = self.reads.index.pin();
         let (view, key) = (pinned.view(), &entry[put.key.clone()]);
         // Apply refuses a caller who may not read the key, but the size of its delta, which shows in the metrics, would

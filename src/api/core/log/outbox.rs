@@ -9,14 +9,14 @@
 //! A leader that was replaced while it was frozen fails the writes that it got meanwhile, canceled or not, because the
 //! other members have accepted newer writes since (safety rule 33).
 
-use crate::api::core::call::caller::Caller;
-use crate::api::core::{CallParts, CoreHandle};
-use crate::api::error;
+use crate::core::call::caller::Caller;
+use crate::core::{CallParts, CoreHandle};
+use crate::error;
 use crate::limits::flow::STALE_INPUT_ITERATIONS_MAX;
-use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
-use ringd_runtime::limits::NET_TICK;
-use ringd_runtime::net::{ConnectionKey, Net};
-use ringd_runtime::reactor::serve;
+use ringd_grpc_server::limits::NET_TICK;
+use ringd_grpc_server::{ConnectionKey, Net};
+use ringd_log_core::mailbox::messages::{Request, RequestDropReason};
+use ringd_reactor::serve;
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ impl ProposalOutbox {
 
 impl CallParts<'_> {
     /// Records that backpressure has paused a connection, or has resumed it.
-    pub(in crate::api) fn record_pause(&mut self, connection: ConnectionKey, is_paused: bool, now: Duration) {
+    pub(crate) fn record_pause(&mut self, connection: ConnectionKey, is_paused: bool, now: Duration) {
         if is_paused {
             self.env.metrics.pauses.add(1);
             self.log.outbox.paused(connection, now);
@@ -118,12 +118,12 @@ impl CallParts<'_> {
     }
 
     /// Whether the unread input of `connection` may have waited for long, which another core would not know.
-    pub(in crate::api::core) fn has_stale_input(&mut self, connection: ConnectionKey, now: Duration) -> bool {
+    pub(in crate::core) fn has_stale_input(&mut self, connection: ConnectionKey, now: Duration) -> bool {
         self.log.outbox.is_stale(connection, now)
     }
 
     /// The deadline of a call that starts now. In stale input, part of its `timeout` has passed in the socket.
-    pub(in crate::api::core) fn deadline_after(
+    pub(in crate::core) fn deadline_after(
         &mut self,
         net: &Net,
         connection: ConnectionKey,
@@ -138,7 +138,7 @@ impl CallParts<'_> {
     }
 
     /// Sends the proposals of this loop iteration to the log core, and arranges the same for the held ones.
-    pub(in crate::api::core) fn send_proposals(&mut self, net: &mut Net) {
+    pub(in crate::core) fn send_proposals(&mut self, net: &mut Net) {
         let mut fresh = std::mem::take(&mut self.log.outbox.fresh);
         fresh.drain(..).for_each(|proposal| self.send_proposal(net, proposal));
         let leads = self.leads();

@@ -18,27 +18,27 @@
 use super::client::{Denial, Proposal};
 use super::outbox::UnsentProposal;
 use super::waiter::{Oneshot, TaskRequestKind, Waiter, WriteRequest};
-use crate::api::core::access::confirm::confirm_permission;
-use crate::api::core::call::caller::Caller;
-use crate::api::core::{CallParts, CoreHandle};
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::access::confirm::confirm_permission;
+use crate::core::call::caller::Caller;
+use crate::core::{CallParts, CoreHandle};
+use crate::error;
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest, Propose};
 use ringd_flow::limits::URGENT_FLOW_BYTES;
 use ringd_flow::{BacklogShare, Backpressure, Flow};
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::messages::{Request, RequestDropReason};
+use ringd_log_core::mailbox::rpc::{self, LogCoreRequest, Propose};
 use ringd_proto::etcdserverpb::TxnRequest;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth::{AuthError, Principal};
 use std::ops::Range;
 use std::time::Duration;
 
 /// On whose behalf a task proposes.
 #[derive(Clone, Copy)]
-pub(in crate::api::core) enum Proposer<'a> {
+pub(in crate::core) enum Proposer<'a> {
     Call(Caller),
     /// A user whose canceled lock or campaign has left a key behind. Nothing withdraws its deletion.
     Cleanup(&'a str),
@@ -46,7 +46,7 @@ pub(in crate::api::core) enum Proposer<'a> {
 
 /// The origin, flow and deadline with which a proposal has been admitted.
 #[derive(Clone, Copy)]
-pub(in crate::api::core) struct ProposalTicket {
+pub(in crate::core) struct ProposalTicket {
     /// The client's call. For a lock or an election, that is not the call that proposes.
     origin: Option<Caller>,
     share: BacklogShare,
@@ -62,7 +62,7 @@ impl ProposalTicket {
 }
 
 /// Sends the log core the proposal of `bytes` that `build` makes, and waits for the reply.
-pub(in crate::api::core) async fn propose<Q: LogCoreRequest>(
+pub(in crate::core) async fn propose<Q: LogCoreRequest>(
     core: &CoreHandle,
     proposer: Proposer<'_>,
     (kind, bytes): (TaskRequestKind, usize),
@@ -80,11 +80,7 @@ pub(in crate::api::core) async fn propose<Q: LogCoreRequest>(
 
 /// Confirms the permission of a call that holds a request of `bytes` meanwhile. Without a leader the confirmation takes
 /// long, so backpressure already applies to a large request.
-pub(in crate::api::core) async fn confirm_holding(
-    core: &CoreHandle,
-    caller: Caller,
-    bytes: usize,
-) -> Result<(), Status> {
+pub(in crate::core) async fn confirm_holding(core: &CoreHandle, caller: Caller, bytes: usize) -> Result<(), Status> {
     let share = core.with_calls(|parts, net| {
         if bytes as u64 <= URGENT_FLOW_BYTES || !parts.reads.is_multi_voter() {
             return Ok(None);
@@ -101,7 +97,7 @@ pub(in crate::api::core) async fn confirm_holding(
 impl CallParts<'_> {
     /// Proposes a client's write. `payload` gets the log entry and the request's range in it, and returns what the
     /// response needs. Keeping the received bytes instead would prevent the reuse of their buffer.
-    pub(in crate::api) fn propose(
+    pub(crate) fn propose(
         &mut self,
         net: &mut Net,
         caller: Caller,
@@ -132,18 +128,13 @@ impl CallParts<'_> {
     }
 
     /// Applies backpressure to a request of `bytes` that waits to be proposed, until [`Self::release_write`].
-    pub(in crate::api) fn hold_write(
-        &mut self,
-        net: &mut Net,
-        caller: Caller,
-        bytes: usize,
-    ) -> Result<BacklogShare, Status> {
+    pub(crate) fn hold_write(&mut self, net: &mut Net, caller: Caller, bytes: usize) -> Result<BacklogShare, Status> {
         let share = self.admit(net, caller, self.calls.flow_of(caller), bytes)?.share;
         self.log.writes.add(share, net.now());
         Ok(share)
     }
 
-    pub(in crate::api) fn release_write(&mut self, share: BacklogShare) {
+    pub(crate) fn release_write(&mut self, share: BacklogShare) {
         self.log.writes.release(share);
     }
 
@@ -165,7 +156,7 @@ impl CallParts<'_> {
     }
 
     /// The error that apply would give a write if this member is up to date, as far as `check` can tell.
-    pub(in crate::api) fn find_denial(
+    pub(crate) fn find_denial(
         &self,
         caller: Caller,
         check: impl FnOnce(Principal<'_>) -> Result<(), AuthError>,
@@ -274,7 +265,7 @@ impl CallParts<'_> {
     }
 
     /// Withdraws the proposal of a call that is ending without a response. Its waiter still gets the outcome.
-    pub(in crate::api::core) fn withdraw(&mut self, caller: Caller) {
+    pub(in crate::core) fn withdraw(&mut self, caller: Caller) {
         let token = self.calls.get(caller).and_then(|state| state.proposal);
         if let Some(token) = token.filter(|token| self.log.is_in_flight(*token)) {
             self.log.post(Request::Withdraw { token });
@@ -282,7 +273,7 @@ impl CallParts<'_> {
     }
 
     /// Reads the connections again whose flows are back below their limit.
-    pub(in crate::api::core) fn resume_writers(&mut self, net: &mut Net) {
+    pub(in crate::core) fn resume_writers(&mut self, net: &mut Net) {
         let (log, now) = (&mut self.log, net.now());
         log.writes.exchange(&self.env.settings.flow.member_backlog);
         log.writes.resume(now, |connection| {
@@ -292,12 +283,12 @@ impl CallParts<'_> {
     }
 
     /// An empty transaction, with the allocations of an earlier one if [`Self::keep_spare_txn`] has kept that.
-    pub(in crate::api) fn take_spare_txn(&mut self) -> TxnRequest {
+    pub(crate) fn take_spare_txn(&mut self) -> TxnRequest {
         std::mem::take(&mut self.log.spare_txn)
     }
 
     /// Keeps the allocations of a transaction that has been cleared, for the next one.
-    pub(in crate::api) fn keep_spare_txn(&mut self, cleared: TxnRequest) {
+    pub(crate) fn keep_spare_txn(&mut self, cleared: TxnRequest) {
         self.log.spare_txn = cleared;
     }
 }

@@ -6,13 +6,13 @@
 
 use super::waiter::{PendingRead, ReadRound};
 use crate::limits::API_WAITING;
-use ringd_engine::log_core::ReadPacer;
 use ringd_flow::limits::API_WAITING_BYTES;
+use ringd_log_core::ReadPacer;
 use std::time::Duration;
 
 /// The linearizable reads that wait for the next ReadIndex round.
 #[derive(Default)]
-pub(in crate::api::core) struct ReadIndexQueue {
+pub(in crate::core) struct ReadIndexQueue {
     reads: Vec<PendingRead>,
     bytes: usize,
     rounds_in_flight: usize,
@@ -75,7 +75,7 @@ impl ReadIndexQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::core::log::waiter::Oneshot;
+    use crate::core::log::waiter::Oneshot;
 
     /// A queue with one round in flight since time zero, whose earlier rounds took these milliseconds.
     fn busy_after(rounds_ms: [u64; 3], bytes: usize) -> ReadIndexQueue {

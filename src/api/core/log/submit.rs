@@ -1,13 +1,13 @@
 //! Submits queries to the log core on behalf of calls and tasks, and fails requests that are rejected or time out.
 
 use super::waiter::{Oneshot, PendingRead, ReadRound, TaskRequestKind, Waiter};
-use crate::api::core::{CallParts, CoreHandle};
-use crate::api::error;
-use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest};
+use crate::core::{CallParts, CoreHandle};
+use crate::error;
+use ringd_grpc_server::Net;
+use ringd_log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use ringd_log_core::mailbox::rpc::{self, LogCoreRequest};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 
 /// Sends a query to the log core and waits for the reply.
 pub(crate) async fn query<Q: LogCoreRequest>(core: &CoreHandle, request: Q) -> Result<Q::Response, Status> {
@@ -15,7 +15,7 @@ pub(crate) async fn query<Q: LogCoreRequest>(core: &CoreHandle, request: Q) -> R
 }
 
 /// Like [`query`], without the request timeout.
-pub(in crate::api::core) async fn long_query<Q: LogCoreRequest>(
+pub(in crate::core) async fn long_query<Q: LogCoreRequest>(
     core: &CoreHandle,
     request: Q,
 ) -> Result<Q::Response, Status> {
@@ -51,7 +51,7 @@ pub(crate) async fn read_index(core: &CoreHandle) -> Result<(), Status> {
 
 impl CallParts<'_> {
     /// Sends the log core a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
-    pub(in crate::api) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
+    pub(crate) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
         if !self.log.has_capacity(0) {
             return self.fail_waiter(net, waiter, &error::dropped(RequestDropReason::TooManyRequests));
         }
@@ -60,7 +60,7 @@ impl CallParts<'_> {
     }
 
     /// Queues a linearizable read for the next ReadIndex round.
-    pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
+    pub(crate) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
         let bytes = read.bytes(|caller| self.calls.get(caller).map_or(0, |state| state.request_length));
         if !self.log.read_index.has_capacity(bytes) {
             return self.fail_read(net, read, &error::dropped(RequestDropReason::TooManyRequests));
@@ -69,7 +69,7 @@ impl CallParts<'_> {
     }
 
     /// Starts a ReadIndex round for the queued reads, now or when it is due. Called at the end of each loop iteration.
-    pub(in crate::api::core) fn start_read_index(&mut self, net: &mut Net) {
+    pub(in crate::core) fn start_read_index(&mut self, net: &mut Net) {
         let Some(due) = self.log.read_index.next_start() else {
             return;
         };
@@ -89,13 +89,13 @@ impl CallParts<'_> {
     }
 
     /// Ends a ReadIndex round that has succeeded, and returns its reads.
-    pub(in crate::api) fn read_index_completed(&mut self, net: &Net, round: ReadRound) -> Vec<PendingRead> {
+    pub(crate) fn read_index_completed(&mut self, net: &Net, round: ReadRound) -> Vec<PendingRead> {
         self.log.read_index.finish_round(round, Some(net.now()))
     }
 
     /// Finds the waiter for a reply from the log core. `None` if the request has timed out, or if the reply was
     /// delivered to a task.
-    pub(in crate::api) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
+    pub(crate) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
         let waiter = self.log.take(reply.token()?, net.now())?;
         if let Reply::Dropped { reason, .. } = reply
             && !matches!(
@@ -119,7 +119,7 @@ impl CallParts<'_> {
     }
 
     /// Fails the calls or tasks that wait for a reply from the log core.
-    pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
+    pub(crate) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
         match waiter {
             Waiter::Write { caller, .. } => self.fail(net, caller, status),
             Waiter::Reads { round } => {

@@ -1,18 +1,18 @@
 //! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
 
-use crate::api::core::call::caller::Caller;
-use crate::api::read::memory::ReadMemoryReservation;
+use crate::core::call::caller::Caller;
+use crate::read::memory::ReadMemoryReservation;
 use bytes::Bytes;
-use ringd_engine::log_core::mailbox::messages::Reply;
+use ringd_log_core::mailbox::messages::Reply;
 use ringd_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve::Notify;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The recipient of a reply from the log core.
-pub(in crate::api) enum Waiter {
+pub(crate) enum Waiter {
     /// A put, deletion or transaction.
     Write { caller: Caller, payload: WriteRequest },
     /// The reads of one ReadIndex round.
@@ -26,7 +26,7 @@ pub(in crate::api) enum Waiter {
 
 /// The kind of request that a task has sent to the log core.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) enum TaskRequestKind {
+pub(crate) enum TaskRequestKind {
     Query,
     /// A query for work whose duration grows with the store.
     LongQuery,
@@ -38,7 +38,7 @@ pub(in crate::api) enum TaskRequestKind {
 }
 
 impl Waiter {
-    pub(in crate::api::core) fn is_write(&self) -> bool {
+    pub(in crate::core) fn is_write(&self) -> bool {
         match self {
             Waiter::Write { .. } => true,
             Waiter::Task { kind, .. } => !matches!(kind, TaskRequestKind::Query | TaskRequestKind::LongQuery),
@@ -48,7 +48,7 @@ impl Waiter {
 
     /// Whether the request timeout applies. As in etcd, it does not cover a defragmentation, or the removal of a
     /// physical compaction, which begins when the store is compacted to its revision.
-    pub(in crate::api::core) fn can_time_out(&self, compact_revision: i64) -> bool {
+    pub(in crate::core) fn can_time_out(&self, compact_revision: i64) -> bool {
         match self {
             Waiter::Task {
                 kind: TaskRequestKind::PhysicalCompaction { revision },
@@ -61,7 +61,7 @@ impl Waiter {
 }
 
 /// A serve core's ReadIndex round in flight.
-pub(in crate::api) struct ReadRound {
+pub(crate) struct ReadRound {
     /// In order of arrival.
     pub(super) reads: Vec<PendingRead>,
     pub(super) bytes: usize,
@@ -69,7 +69,7 @@ pub(in crate::api) struct ReadRound {
 }
 
 /// A linearizable read that waits for ReadIndex.
-pub(in crate::api) enum PendingRead {
+pub(crate) enum PendingRead {
     Range {
         caller: Caller,
         request: RangeRequest,
@@ -91,7 +91,7 @@ pub(in crate::api) enum PendingRead {
 
 impl PendingRead {
     /// Approximate memory use. A request keeps its whole message alive, however little of that it has decoded.
-    pub(in crate::api::core) fn bytes(&self, message_length: impl Fn(Caller) -> usize) -> usize {
+    pub(in crate::core) fn bytes(&self, message_length: impl Fn(Caller) -> usize) -> usize {
         let request = match self {
             PendingRead::Range { caller, .. } | PendingRead::RangeStream { caller, .. } => message_length(*caller),
             PendingRead::Txn { caller, request } => {
@@ -105,7 +105,7 @@ impl PendingRead {
 }
 
 /// The part of a write's request that is needed to encode its response.
-pub(in crate::api) enum WriteRequest {
+pub(crate) enum WriteRequest {
     Put,
     Delete,
     /// A transaction in flight. Most responses do not need the request, so its decoded form is freed at once, while
@@ -115,13 +115,13 @@ pub(in crate::api) enum WriteRequest {
 }
 
 /// A single-threaded channel for one result.
-pub(in crate::api) struct Oneshot<T> {
+pub(crate) struct Oneshot<T> {
     result: RefCell<Option<Result<T, Status>>>,
     arrived: Notify,
 }
 
 impl<T> Oneshot<T> {
-    pub(in crate::api::core) fn new() -> Rc<Oneshot<T>> {
+    pub(in crate::core) fn new() -> Rc<Oneshot<T>> {
         Rc::new(Oneshot {
             result: RefCell::new(None),
             arrived: Notify::new(),
@@ -134,7 +134,7 @@ impl<T> Oneshot<T> {
         self.arrived.notify();
     }
 
-    pub(in crate::api::core) async fn wait(&self) -> Result<T, Status> {
+    pub(in crate::core) async fn wait(&self) -> Result<T, Status> {
         loop {
             if let Some(result) = self.result.take() {
                 return result;

@@ -9,23 +9,23 @@
 use super::audit_record::{
     AuditFields, AuditLogFieldValue, AuditRecord, TxnWrites, administrative_fields, key_range, keyed_request, text,
 };
-use crate::api::core::call::table::{CallState, RequestState};
-use crate::api::core::keyed::KeyedRequest;
-use crate::api::core::observers::request_prefix::first_range;
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::call::table::{CallState, RequestState};
+use crate::core::keyed::KeyedRequest;
+use crate::core::observers::request_prefix::first_range;
+use crate::error;
 use crate::limits::diagnostics::{
     AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX, AUDIT_WAKE_BYTES,
 };
+use crate::method::Method;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use ringd_config::input::PrefixPattern;
+use ringd_grpc_server::{Call, ClientInfo};
 use ringd_proto::depth::decode_txn;
 use ringd_proto::etcdserverpb::TxnRequest;
 use ringd_proto::interval::RangeEnd;
+use ringd_reactor::mailbox::Sender;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::net::{Call, ClientInfo};
-use ringd_runtime::reactor::mailbox::Sender;
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
 use ringd_state_machine::state::validate;
@@ -36,7 +36,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The counters that the serve cores share with the audit log's writer thread.
 #[derive(Debug, Default)]
-pub(crate) struct AuditCounters {
+pub struct AuditCounters {
     /// Bytes of memory used by the audit records that are queued for the writer thread.
     pub queued_bytes: AtomicUsize,
     /// Lines written to the audit log.
@@ -49,13 +49,13 @@ pub(crate) struct AuditCounters {
 
 impl AuditCounters {
     /// The number of all lost audit lines.
-    pub(crate) fn dropped(&self) -> u64 {
+    pub fn dropped(&self) -> u64 {
         self.dropped_records.load(Ordering::Relaxed) + self.dropped_refusals.load(Ordering::Relaxed)
     }
 }
 
 /// Whether calls of this method go into the audit log whatever their result. New methods do, unless listed here.
-pub(in crate::api::core) fn is_audited(method: Method) -> bool {
+pub(in crate::core) fn is_audited(method: Method) -> bool {
     use Method::*;
     let is_read = matches!(method, Range | RangeStream | LeaseTimeToLive | LeaseLeases | Leader)
         || matches!(
@@ -130,7 +130,7 @@ fn decode_again(txn: Option<Bytes>) -> Option<TxnRequest> {
 }
 
 /// Builds the audit records of one serve core's calls, and sends them to the audit log's writer.
-pub(crate) struct Auditor {
+pub struct Auditor {
     records: Sender<Box<AuditRecord>, 1>,
     counters: Arc<AuditCounters>,
     filter: PrefixFilter,
@@ -139,11 +139,7 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     /// Creates an auditor that logs only keys with one of `prefixes`, or all keys if `prefixes` is empty.
-    pub(crate) fn new(
-        records: Sender<Box<AuditRecord>, 1>,
-        counters: Arc<AuditCounters>,
-        prefixes: Vec<String>,
-    ) -> Auditor {
+    pub fn new(records: Sender<Box<AuditRecord>, 1>, counters: Arc<AuditCounters>, prefixes: Vec<String>) -> Auditor {
         Auditor {
             records,
             counters,
@@ -153,7 +149,7 @@ impl Auditor {
     }
 
     /// The request of an audited call has arrived.
-    pub(in crate::api::core) fn received(&mut self, state: &CallState, user: &str, message: &Bytes, max_txn: usize) {
+    pub(in crate::core) fn received(&mut self, state: &CallState, user: &str, message: &Bytes, max_txn: usize) {
         let (mut fields, mut txn, mut audited_range) = (AuditFields::new(), None, None);
         if state.method == Method::Txn {
             txn = decode_txn(message.clone(), max_txn).ok();
@@ -182,13 +178,13 @@ impl Auditor {
     }
 
     /// Writes an audit record for a call that was rejected because of its headers.
-    pub(in crate::api::core) fn rejected(&mut self, method: Method, user: &str, client: &ClientInfo, status: &Status) {
+    pub(in crate::core) fn rejected(&mut self, method: Method, user: &str, client: &ClientInfo, status: &Status) {
         let record = new_record(method, client.address, user, Vec::new());
         self.send_refusal(record, client.common_name.as_deref(), status);
     }
 
     /// A call's request is passed to its handler. `requires_user` is whether authentication is enabled.
-    pub(in crate::api::core) fn dispatched(&mut self, state: &CallState, requires_user: bool) {
+    pub(in crate::core) fn dispatched(&mut self, state: &CallState, requires_user: bool) {
         if let Some(pending) = self.pending.get_mut(&state.call) {
             pending.identify(state);
             pending.is_admitted = pending.record.has_user() || !requires_user;
@@ -232,7 +228,7 @@ impl Auditor {
     }
 
     /// The client has canceled a call, whose handler may still succeed.
-    pub(in crate::api::core) fn canceled(&mut self, call: Call, now: Duration) {
+    pub(in crate::core) fn canceled(&mut self, call: Call, now: Duration) {
         let pending = self.pending.get_mut(&call);
         if let Some(pending) = pending.filter(|pending| pending.record.method.is_unary() && !pending.is_read()) {
             pending.canceled_at = Some(now);
@@ -275,7 +271,7 @@ impl Auditor {
     }
 
     /// Logs the calls that were canceled before `cutoff`, and whose handlers have ended without a result.
-    pub(in crate::api::core) fn expire(&mut self, cutoff: Duration) {
+    pub(in crate::core) fn expire(&mut self, cutoff: Duration) {
         let is_expired = |pending: &PendingAuditRecord| pending.canceled_at.is_some_and(|at| at < cutoff);
         let expired: Vec<_> = self.pending.extract_if(|_, pending| is_expired(pending)).collect();
         for (_, pending) in expired {
@@ -345,7 +341,7 @@ impl Auditor {
     }
 
     /// Writes the audit records of the calls that have no result yet. Called when the serve core exits.
-    pub(in crate::api::core) fn close(mut self) {
+    pub(in crate::core) fn close(mut self) {
         for (_, pending) in std::mem::take(&mut self.pending) {
             self.finish(pending, Some(&error::stopped()));
         }
@@ -375,10 +371,10 @@ fn is_access_denied(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::core::observers::audit_record::AuditLogFieldValue::Objects;
+    use crate::core::observers::audit_record::AuditLogFieldValue::Objects;
     use crate::limits::diagnostics::AUDIT_MAILBOX;
-    use ringd_runtime::reactor::Doorbell;
-    use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
+    use ringd_reactor::Doorbell;
+    use ringd_reactor::mailbox::{Receiver, mailbox};
     use std::time::Instant;
 
     fn auditor(writer: &Doorbell) -> (Auditor, Receiver<Box<AuditRecord>, 1>) {

@@ -3,20 +3,20 @@
 //! Fields are copied from decoded requests by name, so a value or a password cannot reach the log by accident, and an
 //! unusual encoding cannot hide a key from it.
 
-use crate::api::core::call::table::address_text;
-use crate::api::method::Method;
+use crate::core::call::table::address_text;
+use crate::counters::CODES;
 use crate::limits::diagnostics::{
     AUDIT_FIELD_BYTES_MAX, AUDIT_HEAD_BYTES_MAX, AUDIT_LINE_BYTES_MAX, AUDIT_REFUSAL_BYTES_MAX, AUDIT_TEXT_BYTES_MAX,
 };
+use crate::method::Method;
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::metrics::CODES;
+use ringd_keys::{printable, truncated};
 use ringd_proto::authpb::permission::Type as PermissionType;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::etcdserverpb::{self as pb, RequestOp, TxnRequest};
 use ringd_proto::json::write_string;
-use ringd_proto::keys::{printable, truncated};
 use ringd_proto::schema::HasSchema;
 use ringd_proto::{ringdpb, v3electionpb as election, v3lockpb as lock};
 use ringd_rpc::grpc::Code;
@@ -54,7 +54,7 @@ pub(super) fn key_range(key: &[u8], range_end: &[u8]) -> AuditFields {
 
 /// One call in the audit log.
 #[derive(Debug)]
-pub(crate) struct AuditRecord {
+pub struct AuditRecord {
     /// When the call's result was known, as time since the Unix epoch.
     pub(super) time: Duration,
     pub(super) user: AuditLogFieldValue,
@@ -99,7 +99,7 @@ impl AuditRecord {
     }
 
     /// The approximate memory use of the audit record, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         size_of::<AuditRecord>() + value_bytes(&self.user) + fields_bytes(&self.fields)
     }
 
@@ -119,7 +119,7 @@ impl AuditRecord {
     }
 
     /// Appends the record as a line of JSON.
-    pub(crate) fn write(&self, out: &mut String) {
+    pub fn write(&self, out: &mut String) {
         let text_max = self.text_bytes_max();
         // Writing to a `String` cannot fail.
         let _ = write!(out, r#"{{"time":"{}","#, timestamp(self.time));

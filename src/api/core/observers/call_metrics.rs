@@ -8,8 +8,8 @@
 //! Unary latency runs from the loop iteration that received the request to the one that starts sending the response. It
 //! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
-use crate::api::method::Method;
-use ringd_base::metrics::{CoreMetrics, Registry};
+use crate::counters::{CoreMetrics, Registry};
+use crate::method::Method;
 use ringd_flow::Wait;
 use ringd_rpc::grpc::Code;
 use std::ops::Deref;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A gRPC call that completed in this event loop iteration.
-pub(in crate::api::core) struct CompletedCall {
+pub(in crate::core) struct CompletedCall {
     pub method: Method,
     pub code: Code,
     pub times: CallTimestamps,
@@ -25,7 +25,7 @@ pub(in crate::api::core) struct CompletedCall {
 
 /// The timestamps of a call.
 #[derive(Clone, Copy)]
-pub(in crate::api::core) struct CallTimestamps {
+pub(in crate::core) struct CallTimestamps {
     /// When the call started.
     pub started: Duration,
     /// When the call's latest request message arrived.
@@ -55,7 +55,7 @@ impl CallTimestamps {
 
 /// One serve core's part of the metrics registry.
 #[derive(Clone)]
-pub(in crate::api) struct LocalMetrics {
+pub(crate) struct LocalMetrics {
     registry: Arc<Registry>,
     core: usize,
 }
@@ -69,11 +69,11 @@ impl Deref for LocalMetrics {
 }
 
 impl LocalMetrics {
-    pub(in crate::api::core) fn new(registry: Arc<Registry>, core: usize) -> LocalMetrics {
+    pub(in crate::core) fn new(registry: Arc<Registry>, core: usize) -> LocalMetrics {
         LocalMetrics { registry, core }
     }
 
-    pub(in crate::api::core) fn count_received(&self, method: Method, length: usize) {
+    pub(in crate::core) fn count_received(&self, method: Method, length: usize) {
         let metrics = &**self;
         metrics.methods[method as usize].received.add(1);
         metrics.received_bytes.add(length as u64);
@@ -83,7 +83,7 @@ impl LocalMetrics {
         self.sent_bytes.add(length as u64);
     }
 
-    pub(in crate::api::core) fn count_started(&self, method: Method) {
+    pub(in crate::core) fn count_started(&self, method: Method) {
         self.methods[method as usize].started.add(1);
     }
 
@@ -94,7 +94,7 @@ impl LocalMetrics {
     }
 
     /// Counts the calls that completed in this loop iteration, whose responses are flushed `now`.
-    pub(in crate::api::core) fn count_completed(&self, calls: impl Iterator<Item = CompletedCall>, now: Duration) {
+    pub(in crate::core) fn count_completed(&self, calls: impl Iterator<Item = CompletedCall>, now: Duration) {
         let core = &**self;
         for CompletedCall { method, code, times } in calls {
             let metrics = &core.methods[method as usize];

@@ -5,14 +5,15 @@
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
 use super::sampler::CallSampler;
-use crate::api::core::call::table::{CallState, address_text};
-use crate::api::method::Method;
+use crate::core::call::table::{CallState, address_text};
+use crate::counters::{PREFIX_METHODS, PerCoreKeyPrefixMetrics};
 use crate::limits::diagnostics::{LOAD_ROWS_MAX, USER_NAME_BYTES_MAX};
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_base::metrics::{HeavyHitters, PREFIX_METHODS, PerCoreKeyPrefixMetrics, WeightedTableRow};
-use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
 use ringd_flow::WaitReason;
-use ringd_proto::keys::{prefixes, truncated};
+use ringd_keys::{prefixes, truncated};
+use ringd_log_core::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_metrics::{HeavyHitters, WeightedTableRow};
 use ringd_proto::ringdpb::{LaggingWatch, LoadRow, LoadWait};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc::Receiver;
@@ -104,7 +105,7 @@ impl<'a> SampledGrpcCall<'a> {
 
 /// Load totals by method, prefix or client. Evicted rows are summed in `other`, so that the table's total stays exact.
 #[derive(Debug)]
-pub(crate) struct CallTotalsTable {
+pub struct CallTotalsTable {
     rows: HeavyHitters<CallLoadTotals>,
     other: CallLoadTotals,
 }
@@ -177,7 +178,7 @@ fn decode_client(name: &[u8]) -> Option<(String, &[u8])> {
 
 /// The result of a load measurement on one serve core.
 #[derive(Debug, Default)]
-pub(crate) struct PerCoreCallLoad {
+pub struct PerCoreCallLoad {
     /// Totals by method name.
     pub methods: CallTotalsTable,
     /// Totals by the prefix of a call's main key.
@@ -193,7 +194,7 @@ pub(crate) type LoadReport = OnceLock<Option<PerCoreCallLoad>>;
 
 /// Asks a serve core to measure the load of its calls.
 #[derive(Debug)]
-pub(crate) struct LoadMeasurementRequest {
+pub struct LoadMeasurementRequest {
     /// How long to measure.
     pub duration: Duration,
     /// The number of key path levels that make up a prefix.
@@ -206,7 +207,7 @@ pub(crate) struct LoadMeasurementRequest {
 
 /// The load accounting of one serve core.
 #[derive(Default)]
-pub(in crate::api::core) struct LoadAccounting {
+pub(in crate::core) struct LoadAccounting {
     requests: Option<Receiver<LoadMeasurementRequest>>,
     measurements: Vec<(LoadMeasurementRequest, PerCoreCallLoad)>,
     metrics: Option<PerCoreKeyPrefixMetrics>,

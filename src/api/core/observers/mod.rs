@@ -3,20 +3,20 @@
 //! The `CallObservers` are off by default, and then cost a call one test of a flag when its request arrives and one
 //! when it completes.
 
-pub(crate) mod audit;
-pub(crate) mod audit_record;
+pub mod audit;
+pub mod audit_record;
 pub(super) mod call_metrics;
-pub(crate) mod load;
+pub mod load;
 pub(super) mod observe;
 pub(super) mod request_prefix;
 mod request_stats;
 mod sampler;
 pub(super) mod slow_log;
-pub(crate) mod spans;
+pub mod spans;
 
 use super::call::caller::Caller;
 use super::call::table::{CallState, Calls, RequestState};
-use crate::api::method::Method;
+use crate::method::Method;
 use audit::Auditor;
 use bytes::Bytes;
 use load::{CallLoadTotals, LoadAccounting, SampledGrpcCall};
@@ -27,7 +27,7 @@ use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;
 
 /// The load accounting, audit log and `request stats` log of one serve core.
-pub(in crate::api) struct CallObservers {
+pub(crate) struct CallObservers {
     pub(super) load: LoadAccounting,
     pub(super) auditor: Option<Auditor>,
     /// The state for etcd's `request stats` log line; set only with `--log-level=debug`.

@@ -4,34 +4,34 @@
 use super::audit::is_audited;
 use super::load::LoadReport;
 use super::slow_log::RaftWaitProgress;
-use crate::api::core::CallParts;
-use crate::api::core::access::credentials::Credentials;
-use crate::api::core::call::caller::Caller;
-use crate::api::core::call::table::address_text;
-use crate::api::core::watch::watches::Watches;
-use crate::api::method::Method;
+use crate::core::CallParts;
+use crate::core::access::credentials::Credentials;
+use crate::core::call::caller::Caller;
+use crate::core::call::table::address_text;
+use crate::core::watch::watches::Watches;
 use crate::limits::diagnostics::{LOAD_WATCHES_MAX, USER_NAME_BYTES_MAX};
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_base::limits::PREFIX_BYTES_MAX;
-use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
-use ringd_proto::keys::truncated;
+use ringd_grpc_server::ClientInfo;
+use ringd_keys::PREFIX_BYTES_MAX;
+use ringd_keys::truncated;
+use ringd_log_core::mailbox::rpc::AppliedProposal;
 use ringd_proto::ringdpb::LaggingWatch;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::ClientInfo;
-use ringd_runtime::reactor::serve;
 use std::rc::Rc;
 use std::sync::Weak;
 use std::time::Duration;
 
 /// A call that is refused because of its headers, and so never has a `CallState`.
-pub(crate) struct RefusedCall {
-    pub(in crate::api::core) method: Method,
-    pub(in crate::api::core) credentials: Rc<Credentials>,
+pub struct RefusedCall {
+    pub(in crate::core) method: Method,
+    pub(in crate::core) credentials: Rc<Credentials>,
 }
 
 impl CallParts<'_> {
     /// Passes a request message to load accounting, the audit log and `request stats`.
-    pub(in crate::api::core) fn observe_request(&mut self, caller: Caller, method: Method, message: &Bytes) {
+    pub(in crate::core) fn observe_request(&mut self, caller: Caller, method: Method, message: &Bytes) {
         // The user is resolved now, because the call itself may delete the user or invalidate the token.
         let user = (self.observers.auditor.is_some() && is_audited(method)).then(|| self.auth(caller).user_name());
         let Some(state) = self.calls.get(caller) else { return };
@@ -43,7 +43,7 @@ impl CallParts<'_> {
 
     /// Passes a call that was refused because of its headers to the audit log.
     #[cold]
-    pub(in crate::api::core) fn observe_refusal(&mut self, call: &RefusedCall, client: &ClientInfo, status: &Status) {
+    pub(in crate::core) fn observe_refusal(&mut self, call: &RefusedCall, client: &ClientInfo, status: &Status) {
         if let Some(auditor) = self.observers.auditor.as_mut().filter(|_| is_audited(call.method)) {
             self.authenticator
                 .verify_token(&call.credentials, self.reads.index.pin().view());
@@ -52,7 +52,7 @@ impl CallParts<'_> {
     }
 
     /// Notifies the audit log that a request reaches its handler. If it was delayed, its user may be known only now.
-    pub(in crate::api::core) fn observe_dispatch(&mut self, caller: Caller, method: Method) {
+    pub(in crate::core) fn observe_dispatch(&mut self, caller: Caller, method: Method) {
         let auditor = self.observers.auditor.as_mut().filter(|_| is_audited(method));
         if let (Some(auditor), Some(state)) = (auditor, self.calls.get(caller)) {
             let pinned = self.reads.index.pin();
@@ -62,7 +62,7 @@ impl CallParts<'_> {
     }
 
     /// Records that a call's proposal was applied, for the metrics, the slow request log and the observers.
-    pub(in crate::api) fn observe_apply(&mut self, caller: Caller, applied: &AppliedProposal, at: Duration) {
+    pub(crate) fn observe_apply(&mut self, caller: Caller, applied: &AppliedProposal, at: Duration) {
         let AppliedProposal { apply_time, wait, .. } = *applied;
         self.calls.add_wait(caller, wait);
         if let Some(state) = self.calls.get(caller) {
@@ -75,7 +75,7 @@ impl CallParts<'_> {
     }
 
     /// Starts the load measurements that were requested, and expires audit records. Called periodically.
-    pub(in crate::api::core) fn tick_observers(&mut self, watches: &mut Watches, now: Duration) {
+    pub(in crate::core) fn tick_observers(&mut self, watches: &mut Watches, now: Duration) {
         if let Some(auditor) = &mut self.observers.auditor {
             auditor.expire(now.saturating_sub(2 * self.env.settings.requests.timeout));
         }
@@ -98,7 +98,7 @@ impl CallParts<'_> {
     /// Passes a completed call to the observers. Inlined, so that a call that only load accounting could want, and that
     /// its sampler skips, costs no function call.
     #[inline]
-    pub(in crate::api::core) fn observe_completion(
+    pub(in crate::core) fn observe_completion(
         &mut self,
         caller: Caller,
         now: Duration,
@@ -125,7 +125,7 @@ impl CallParts<'_> {
 
     /// Adds the bytes sent by a watch stream that is about to close to load accounting.
     #[cold]
-    pub(in crate::api::core) fn record_closing_watch(&mut self, watches: &mut Watches, caller: Caller) {
+    pub(in crate::core) fn record_closing_watch(&mut self, watches: &mut Watches, caller: Caller) {
         if let Some(state) = self.calls.get(caller).filter(|state| state.method == Method::Watch) {
             let bytes = watches.take_sent_bytes(caller.tag);
             self.observers.load.record_watch_bytes(state, bytes);

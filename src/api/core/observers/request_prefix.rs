@@ -2,10 +2,10 @@
 //!
 //! The bytes are formatted only if the call turns out slow, so a fast call pays for a short copy and nothing else.
 
-use crate::api::method::Method;
 use crate::limits::API_REQUEST_PREFIX_BYTES;
-use ringd_base::protobuf::{Head, take_head};
-use ringd_proto::keys::truncated;
+use crate::method::Method;
+use ringd_keys::truncated;
+use ringd_wire_format::protobuf::{Head, take_head};
 use std::fmt::Write;
 
 /// The first bytes of an encoded request.
@@ -20,7 +20,7 @@ struct RequestLeadingBytes {
 
 /// The first bytes of each open call's request, indexed by the call's key in the call table.
 #[derive(Default)]
-pub(in crate::api::core) struct InFlightRequestHeads {
+pub(in crate::core) struct InFlightRequestHeads {
     prefixes: Vec<RequestLeadingBytes>,
 }
 
@@ -76,7 +76,7 @@ impl InFlightRequestHeads {
 }
 
 /// Formats the start of a request of `length` bytes: keys and numbers in full, values only as their sizes.
-pub(in crate::api::core) fn request_text(method: Method, start: &[u8], length: usize) -> String {
+pub(in crate::core) fn request_text(method: Method, start: &[u8], length: usize) -> String {
     let mut text = String::new();
     if let Some((_, fields)) = schema(method) {
         format_fields(&mut text, fields, start, length);
@@ -85,7 +85,7 @@ pub(in crate::api::core) fn request_text(method: Method, start: &[u8], length: u
 }
 
 /// Whether the method belongs to the KV service and names keys.
-pub(in crate::api::core) fn has_keys(method: Method) -> bool {
+pub(in crate::core) fn has_keys(method: Method) -> bool {
     use Method::{DeleteRange, Put, Range, RangeStream, Txn};
     matches!(method, Range | RangeStream | Put | DeleteRange | Txn)
 }
@@ -114,7 +114,7 @@ fn byte_field(start: &[u8], number: u64) -> Option<&[u8]> {
 }
 
 /// Like [`first_key`], but also returns the range end if the request is a range.
-pub(in crate::api::core) fn first_range(method: Method, start: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(in crate::core) fn first_range(method: Method, start: &[u8]) -> Option<(&[u8], &[u8])> {
     let range_end = byte_field(start, 2).filter(|_| matches!(method, Method::Range | Method::RangeStream));
     Some((first_key(method, start)?, range_end.unwrap_or_default()))
 }
@@ -228,7 +228,7 @@ fn schema(method: Method) -> Option<(&'static str, &'static [(u64, ProtobufField
 }
 
 /// Whether slow calls of this method are counted and logged.
-pub(in crate::api::core) fn is_slow_logged(method: Method) -> bool {
+pub(in crate::core) fn is_slow_logged(method: Method) -> bool {
     schema(method).is_some()
 }
 

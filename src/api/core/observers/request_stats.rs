@@ -1,18 +1,18 @@
 //! etcd's `request stats` line, which is logged for every unary call at debug level.
 
-use crate::api::core::call::table::{CallState, address_text};
-use crate::api::core::observers::request_prefix::request_text;
-use crate::api::method::Method;
+use crate::core::call::table::{CallState, address_text};
+use crate::core::observers::request_prefix::request_text;
+use crate::method::Method;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use prost::Message;
-use ringd_base::protobuf::{Value, take_field};
+use ringd_grpc_server::Call;
 use ringd_proto::depth::decode_txn;
 use ringd_proto::etcdserverpb::RequestOp;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::date::timestamp;
-use ringd_runtime::net::Call;
 use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
+use ringd_wire_format::protobuf::{Value, take_field};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The `request stats` values of a key-value call that are not in its [`CallState`].

@@ -8,7 +8,7 @@
 //! The distance to the next sample is drawn in advance, so a skipped call only decrements a counter. The distance is
 //! geometrically distributed, which is equivalent to an independent draw for each call.
 
-use crate::api::method::Method;
+use crate::method::Method;
 use std::time::Duration;
 
 /// After this many load samples of one RPC method within one sampling period, a thread halves its sampling rate.

@@ -5,11 +5,11 @@
 
 use super::call_metrics::CallTimestamps;
 use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged, request_text};
-use crate::api::method::Method;
+use crate::counters::CoreMetrics;
 use crate::limits::diagnostics::USER_NAME_BYTES_MAX;
-use ringd_base::metrics::CoreMetrics;
+use crate::method::Method;
 use ringd_flow::WaitReason;
-use ringd_proto::keys::{printable, truncated};
+use ringd_keys::{printable, truncated};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::date::timestamp;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -106,7 +106,7 @@ impl LatencyPhases {
 }
 
 /// A call that exceeded the slow request threshold.
-pub(in crate::api::core) struct SlowCall<'a> {
+pub(in crate::core) struct SlowCall<'a> {
     pub tag: usize,
     /// Formats the client's address.
     pub remote: &'a dyn Fn() -> String,
@@ -119,7 +119,7 @@ pub(in crate::api::core) struct SlowCall<'a> {
 }
 
 /// The slow request log of one serve core.
-pub(in crate::api::core) struct SlowLog {
+pub(in crate::core) struct SlowLog {
     /// `--warning-apply-duration`.
     threshold: Duration,
     pub prefixes: InFlightRequestHeads,

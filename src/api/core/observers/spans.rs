@@ -5,10 +5,10 @@
 //! and are dropped if it is full.
 
 use super::call_metrics::CallTimestamps;
-use crate::api::method::Method;
 use crate::limits::spans::{SPAN_STATE_BYTES_MAX, SPANS_PER_WAKEUP};
+use crate::method::Method;
+use ringd_reactor::mailbox::Sender;
 use ringd_rpc::grpc::{Code, Metadata, Status};
-use ringd_runtime::reactor::mailbox::Sender;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +21,7 @@ const KNOWN_FLAGS: u8 = 3;
 
 /// The trace context of a sampled call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SpanContext {
+pub struct SpanContext {
     /// The trace id.
     pub trace: [u8; 16],
     /// The parent span id; `None` for a root span.
@@ -36,7 +36,7 @@ pub(crate) struct SpanContext {
 
 /// The span of a completed call.
 #[derive(Debug)]
-pub(crate) struct Span {
+pub struct Span {
     /// The trace and parent that the span belongs to.
     pub span_context: Box<SpanContext>,
     /// The gRPC method.
@@ -52,7 +52,7 @@ pub(crate) struct Span {
 }
 
 /// Samples the calls of one serve core and sends their spans to the exporter.
-pub(crate) struct Tracer {
+pub struct Tracer {
     spans: Sender<Span, 1>,
     /// A trace is sampled if the 63 random bits of its id are below this threshold.
     threshold: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Creates a tracer that samples `sampling_rate` calls per million.
-    pub(crate) fn new(spans: Sender<Span, 1>, sampling_rate: u32) -> Tracer {
+    pub fn new(spans: Sender<Span, 1>, sampling_rate: u32) -> Tracer {
         let threshold = (u128::from(sampling_rate) << 63) / 1_000_000;
         Tracer {
             spans,
@@ -72,7 +72,7 @@ impl Tracer {
     }
 
     /// Returns the trace context if a call with this metadata is sampled.
-    pub(in crate::api::core) fn admit(&self, metadata: &Metadata<'_>) -> Option<Box<SpanContext>> {
+    pub(in crate::core) fn admit(&self, metadata: &Metadata<'_>) -> Option<Box<SpanContext>> {
         if let Some(parent) = metadata.get("traceparent").and_then(|text| parse_traceparent(&text)) {
             let is_sampled = parent.flags & SAMPLED != 0;
             return is_sampled.then(|| {
@@ -99,7 +99,7 @@ impl Tracer {
     }
 
     /// Emits the span of a call that completed `now`.
-    pub(in crate::api::core) fn end_span(
+    pub(in crate::core) fn end_span(
         &mut self,
         span_context: Box<SpanContext>,
         method: Method,
@@ -169,8 +169,8 @@ fn parse_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
 mod tests {
     use super::*;
     use crate::limits::spans::SPANS_MAILBOX;
-    use ringd_runtime::reactor::Doorbell;
-    use ringd_runtime::reactor::mailbox::mailbox;
+    use ringd_reactor::Doorbell;
+    use ringd_reactor::mailbox::mailbox;
     use std::time::Instant;
 
     #[test]

@@ -2,4 +2,4 @@
 
 pub(super) mod pins;
 pub(super) mod read_path;
-pub(crate) mod store;
+pub mod store;

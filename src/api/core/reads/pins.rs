@@ -5,7 +5,7 @@
 //! that is in the middle of a message when a compaction passes it gets [`crate::limits::COMPACTION_READER_GRACE`].
 //! After that it reads and buffers the rest at once, or fails if there is no memory for that.
 
-use crate::api::core::observers::call_metrics::LocalMetrics;
+use crate::core::observers::call_metrics::LocalMetrics;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use std::rc::Rc;
 
 /// A main revision that is pinned against compaction. The read task that takes it unpins it.
 #[must_use]
-pub(in crate::api) struct ReadPin(pub(in crate::api::core) i64);
+pub(crate) struct ReadPin(pub(in crate::core) i64);
 
 /// The revisions that one serve core's reads pin against compaction. The lowest is published for compaction to see.
-pub(in crate::api) struct ReadPins {
+pub(crate) struct ReadPins {
     /// The lowest pinned revision of each serve core, in a table that they share with the log core.
     pub readers: ActiveReadRevisions,
     /// This thread's index in the shared table of lowest pinned revisions, `readers`.
@@ -34,7 +34,7 @@ pub(in crate::api) struct ReadPins {
 }
 
 impl ReadPins {
-    pub(in crate::api::core) fn new(readers: ActiveReadRevisions, core: usize, metrics: LocalMetrics) -> ReadPins {
+    pub(in crate::core) fn new(readers: ActiveReadRevisions, core: usize, metrics: LocalMetrics) -> ReadPins {
         ReadPins {
             readers,
             core,
@@ -85,7 +85,7 @@ impl ReadPins {
 
     /// Returns true, once per compaction, if reads on this thread delay that compaction. The time limit for those reads
     /// starts then.
-    pub(in crate::api::core) fn start_deadline(&mut self, compact_revision: i64) -> bool {
+    pub(in crate::core) fn start_deadline(&mut self, compact_revision: i64) -> bool {
         let is_blocked = self
             .counts
             .keys()
@@ -100,7 +100,7 @@ impl ReadPins {
 
     /// Reads below this revision have delayed a compaction for too long, and must stop waiting for their clients. The
     /// cell is updated as deadlines pass.
-    pub(in crate::api::core) fn overdue(&self) -> &Rc<Cell<i64>> {
+    pub(in crate::core) fn overdue(&self) -> &Rc<Cell<i64>> {
         &self.overdue
     }
 }

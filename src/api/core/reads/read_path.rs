@@ -2,12 +2,12 @@
 
 use super::pins::{ReadPin, ReadPins};
 use super::store::MvccStoreHandle;
-use crate::api::core::call::caller::Caller;
-use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
-use crate::api::read::pagination::ListRemainders;
-use crate::api::read::records::{PageReader, SHARED_PAGE_BYTES};
-use crate::api::read::scan_queue::ScanQueue;
-use ringd_base::injected_bug::is_injected;
+use crate::core::call::caller::Caller;
+use crate::read::memory::{ReadMemoryBudget, ScanKind};
+use crate::read::pagination::ListRemainders;
+use crate::read::records::{PageReader, SHARED_PAGE_BYTES};
+use crate::read::scan_queue::ScanQueue;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::RangeRequest;
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::auth::Permissions;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The store and page cache that one serve core reads from, its pinned revisions and its queued gets.
-pub(in crate::api) struct ReadPath {
+pub(crate) struct ReadPath {
     pub store: Arc<MvccStoreHandle>,
     /// The key index of `store`, which also holds the published view.
     pub index: Arc<SharedKeyIndex<View>>,
@@ -35,7 +35,7 @@ pub(in crate::api) struct ReadPath {
 }
 
 impl ReadPath {
-    pub(in crate::api::core) fn new(
+    pub(in crate::core) fn new(
         store: Arc<MvccStoreHandle>,
         pages: PageReader,
         pins: ReadPins,
@@ -53,7 +53,7 @@ impl ReadPath {
         }
     }
 
-    pub(in crate::api::core) fn count_shared_pages(&mut self) {
+    pub(in crate::core) fn count_shared_pages(&mut self) {
         let cache = self.pages.cache();
         let shared = cache.usage().bytes - cache.unshared_bytes();
         SHARED_PAGE_BYTES.fetch_add(shared.wrapping_sub(self.shared_bytes), Relaxed);
@@ -61,7 +61,7 @@ impl ReadPath {
     }
 
     /// Switches to the new store if a raft snapshot has replaced the current one. Returns whether it switched.
-    pub(in crate::api::core) fn switch_store(&mut self) -> bool {
+    pub(in crate::core) fn switch_store(&mut self) -> bool {
         let Some(next) = self.store.successor().cloned() else {
             return false;
         };

@@ -4,9 +4,9 @@
 //! store on one thread finds it on every other. Reads in flight may finish on the old store for a limited time.
 
 use crate::limits::REPLACED_STORE_GRACE;
-use ringd_base::io::disk::DiskError;
-use ringd_runtime::reactor::roles::CpuSet;
-use ringd_runtime::reactor::serve::PageFile;
+use ringd_disk::disk::DiskError;
+use ringd_reactor::roles::CpuSet;
+use ringd_reactor::serve::PageFile;
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use std::path::Path;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const REPLACED_STORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A key index with its page file.
-pub(crate) struct MvccStoreHandle {
+pub struct MvccStoreHandle {
     index: Arc<SharedKeyIndex<View>>,
     file: PageFile,
     /// The applied index when the store was opened. A view with a lower applied index belongs to an earlier
@@ -28,7 +28,7 @@ pub(crate) struct MvccStoreHandle {
 
 impl MvccStoreHandle {
     /// Opens the page file at `path` for reading, and pairs it with the key index built from it. Blocks on disk I/O.
-    pub(crate) fn open(index: &Arc<SharedKeyIndex<View>>, path: &Path) -> Result<Arc<MvccStoreHandle>, DiskError> {
+    pub fn open(index: &Arc<SharedKeyIndex<View>>, path: &Path) -> Result<Arc<MvccStoreHandle>, DiskError> {
         let (file, _) = PageFile::open(path)?;
         Ok(Arc::new(MvccStoreHandle {
             index: index.clone(),
@@ -40,7 +40,7 @@ impl MvccStoreHandle {
 
     /// Makes all serve cores switch to the store `next`. A separate thread frees this store after the last of them
     /// has dropped it, because freeing the index takes too long for a thread that serves clients.
-    pub(crate) fn replace(self: Arc<MvccStoreHandle>, next: Arc<MvccStoreHandle>) {
+    pub fn replace(self: Arc<MvccStoreHandle>, next: Arc<MvccStoreHandle>) {
         let replaced = self.next.set((next, Instant::now()));
         assert!(replaced.is_ok(), "the store was already replaced");
         let free = move || {
@@ -61,23 +61,23 @@ impl MvccStoreHandle {
     }
 
     /// The page file.
-    pub(crate) fn file(&self) -> &PageFile {
+    pub fn file(&self) -> &PageFile {
         &self.file
     }
 
     /// Whether `view` belongs to this store rather than to an earlier one.
-    pub(in crate::api) fn owns(&self, view: &View) -> bool {
+    pub(crate) fn owns(&self, view: &View) -> bool {
         view.applied_index >= self.since
     }
 
     /// Whether a raft snapshot replaced this store so long ago that reads on it must stop.
-    pub(in crate::api) fn is_expired(&self) -> bool {
+    pub(crate) fn is_expired(&self) -> bool {
         let next = self.next.get();
         next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_GRACE)
     }
 
     /// The store that has replaced this one, if any.
-    pub(in crate::api) fn successor(&self) -> Option<&Arc<MvccStoreHandle>> {
+    pub(crate) fn successor(&self) -> Option<&Arc<MvccStoreHandle>> {
         self.next.get().map(|(next, _)| next)
     }
 }

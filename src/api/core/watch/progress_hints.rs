@@ -2,13 +2,13 @@
 //! members through the log core (`log_core::replication::progress_hints`).
 
 use super::watches::Watches;
-use crate::api::core::CallParts;
-use crate::api::core::call::caller::Caller;
+use crate::core::CallParts;
+use crate::core::call::caller::Caller;
 use ringd_state_machine::mvcc::watch::ProgressHint;
 use std::time::Duration;
 
 /// A serve core's watches, as far as reads and writes of keys may affect them.
-pub(in crate::api) struct ProgressHints<'a>(pub &'a mut Watches);
+pub(crate) struct ProgressHints<'a>(pub &'a mut Watches);
 
 impl ProgressHints<'_> {
     /// Handles a linearizable get that found no `key`, or only counted it, at `revision`, the newest.

@@ -1,16 +1,16 @@
 //! Connects a serve core's watch hub to its gRPC streams.
 
-use crate::api::core::call::caller::Caller;
-use crate::api::method::Method;
+use crate::core::call::caller::Caller;
+use crate::counters::CoreMetrics;
 use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX, WATCH_PINNED_BUFFERS};
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_base::metrics::CoreMetrics;
-use ringd_runtime::net::Net;
+use ringd_grpc_server::Net;
 use ringd_state_machine::mvcc::watch::{Message, StreamId, WatchResponseSink};
 use std::cell::RefCell;
 
 /// Sends watch responses on their gRPC streams.
-pub(in crate::api::core) struct GrpcWatchSink<'a> {
+pub(in crate::core) struct GrpcWatchSink<'a> {
     net: &'a mut Net,
     callers: &'a [Option<Caller>],
     /// Bytes sent, indexed by stream id.

@@ -2,18 +2,18 @@
 
 use super::sink::GrpcWatchSink;
 use super::staleness::StaleWatchTimer;
-use crate::api::core::ApiSettings;
-use crate::api::core::call::caller::Caller;
-use crate::api::core::call::table::Calls;
-use crate::api::core::reads::pins::ReadPins;
-use crate::api::read::records::PageReader;
+use crate::core::ApiSettings;
+use crate::core::call::caller::Caller;
+use crate::core::call::table::Calls;
+use crate::core::reads::pins::ReadPins;
+use crate::counters::CoreMetrics;
 use crate::limits::auth::WATCH_SUSPENSION_MAX;
-use ringd_base::memory::{Account, Class};
-use ringd_base::metrics::CoreMetrics;
-use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
-use ringd_engine::log_core::mailbox::messages::StoreUpdateSubscription;
+use crate::read::records::PageReader;
 use ringd_flow::WatchPressure;
-use ringd_runtime::net::Net;
+use ringd_grpc_server::Net;
+use ringd_log_core::limits::GRPC_OVERHEAD_BYTES;
+use ringd_log_core::mailbox::messages::StoreUpdateSubscription;
+use ringd_memory::pool::{Account, Class};
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
@@ -26,7 +26,7 @@ use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
 /// One serve core's watch hub, with its streams and scheduling state.
-pub(in crate::api) struct Watches {
+pub(crate) struct Watches {
     hub: WatchHub,
     /// The memory of the hub's long keys.
     keys: Account,
@@ -40,7 +40,7 @@ pub(in crate::api) struct Watches {
     /// Pages that were found corrupt while loading for unsynced watches, to be passed to the next event delivery.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
     /// Whether a task is in flight that loads pages for unsynced watches and then resumes event delivery.
-    pub(in crate::api) has_task: bool,
+    pub(crate) has_task: bool,
     /// The auth revision at which the watches were last authorized; `None` while authentication is disabled.
     permitted_at: Option<u64>,
     /// When the watches are authorized again, even if that revision stays.
@@ -67,7 +67,7 @@ pub(in crate::api) struct Watches {
 }
 
 /// A stream's watches between two serve cores.
-pub(in crate::api::core) struct MovedWatches {
+pub(in crate::core) struct MovedWatches {
     pub stream: MovedWatchStream,
     /// The auth revision at which they were last authorized.
     permitted_at: Option<u64>,
@@ -119,7 +119,7 @@ impl EventHistorySources for WatchHistoryReader<'_> {
 
 impl Watches {
     /// The watches of serve core `number`, with the store at `revision`.
-    pub(in crate::api::core) fn new(settings: &ApiSettings, number: usize, revision: i64) -> Watches {
+    pub(in crate::core) fn new(settings: &ApiSettings, number: usize, revision: i64) -> Watches {
         let keys = settings
             .memory
             .budget
@@ -157,7 +157,7 @@ impl Watches {
     }
 
     /// Registers a new watch stream.
-    pub(in crate::api::core) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
+    pub(in crate::core) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
         self.hub.open(caller.tag, now);
         self.hub
             .set_connection(caller.tag, caller.call.connection.slot() as u64);
@@ -176,12 +176,12 @@ impl Watches {
     }
 
     /// The number of watches on a stream.
-    pub(in crate::api::core) fn watch_count(&self, caller: Caller) -> usize {
+    pub(in crate::core) fn watch_count(&self, caller: Caller) -> usize {
         self.hub.watch_count(caller.tag)
     }
 
     /// Removes a stream that is not busy, so that another serve core can adopt it.
-    pub(in crate::api::core) fn release(&mut self, caller: Caller, metrics: &CoreMetrics) -> MovedWatches {
+    pub(in crate::core) fn release(&mut self, caller: Caller, metrics: &CoreMetrics) -> MovedWatches {
         let stream = self.hub.release(caller.tag);
         self.close(caller, metrics);
         MovedWatches {
@@ -191,13 +191,7 @@ impl Watches {
     }
 
     /// Continues a stream that another serve core has released.
-    pub(in crate::api::core) fn adopt(
-        &mut self,
-        caller: Caller,
-        moved: MovedWatches,
-        view: &View,
-        metrics: &CoreMetrics,
-    ) {
+    pub(in crate::core) fn adopt(&mut self, caller: Caller, moved: MovedWatches, view: &View, metrics: &CoreMetrics) {
         let connection = caller.call.connection.slot() as u64;
         if moved.permitted_at != self.permitted_at || moved.stream.has_suspended() {
             // The stream may have missed a change of permissions, so the next delivery checks them first.
@@ -209,7 +203,7 @@ impl Watches {
     }
 
     /// Removes a stream and its watches.
-    pub(in crate::api::core) fn close(&mut self, caller: Caller, metrics: &CoreMetrics) {
+    pub(in crate::core) fn close(&mut self, caller: Caller, metrics: &CoreMetrics) {
         self.callers[caller.tag as usize] = None;
         self.sent_bytes[caller.tag as usize] = 0;
         self.hub.close(caller.tag);
@@ -222,23 +216,23 @@ impl Watches {
     }
 
     /// Returns and resets the count of bytes that a watch stream has sent.
-    pub(in crate::api::core) fn take_sent_bytes(&mut self, stream: StreamId) -> u64 {
+    pub(in crate::core) fn take_sent_bytes(&mut self, stream: StreamId) -> u64 {
         self.sent_bytes.get_mut(stream as usize).map_or(0, std::mem::take)
     }
 
     /// [`Self::take_sent_bytes`] for all streams that have sent any.
-    pub(in crate::api::core) fn take_all_sent_bytes(&mut self) -> impl Iterator<Item = (StreamId, u64)> {
+    pub(in crate::core) fn take_all_sent_bytes(&mut self) -> impl Iterator<Item = (StreamId, u64)> {
         let all = (0..).zip(self.sent_bytes.iter_mut().map(std::mem::take));
         all.filter(|(_, bytes)| *bytes > 0)
     }
 
     /// The `limit` watches that are furthest behind `revision`.
-    pub(in crate::api::core) fn lagging(&self, revision: i64, limit: usize) -> Vec<WatchLag<'_>> {
+    pub(in crate::core) fn lagging(&self, revision: i64, limit: usize) -> Vec<WatchLag<'_>> {
         self.hub.lagging(revision, limit)
     }
 
     /// The lag of the watches, if it has changed since the last call.
-    pub(in crate::api::core) fn changed_pressure(&mut self) -> Option<WatchPressure> {
+    pub(in crate::core) fn changed_pressure(&mut self) -> Option<WatchPressure> {
         (std::mem::replace(&mut self.reported_pressure, self.pressure) != self.pressure).then_some(self.pressure)
     }
 
@@ -255,7 +249,7 @@ impl Watches {
     }
 
     /// Charges a stream's connection for the stream and its watches.
-    pub(in crate::api) fn charge(&self, calls: &mut Calls, caller: Caller) {
+    pub(crate) fn charge(&self, calls: &mut Calls, caller: Caller) {
         if let Some(state) = calls.get_mut(caller) {
             state.charge.set(self.hub.stream_bytes(caller.tag));
         }
@@ -268,7 +262,7 @@ impl Watches {
 
     /// Called when a raft snapshot has replaced the store. The new store was compacted without regard to the revisions
     /// that this thread has pinned.
-    pub(in crate::api::core) fn store_replaced(&mut self) {
+    pub(in crate::core) fn store_replaced(&mut self) {
         self.protected_from = i64::MAX;
         self.is_subscribed_to_all = None;
         self.is_due |= self.streams > 0;
@@ -277,10 +271,7 @@ impl Watches {
 
     /// The subscription to new views to send to the log core, if it has changed. `has_other_waiters` says
     /// whether anything else on this thread waits for the next view.
-    pub(in crate::api::core) fn changed_subscription(
-        &mut self,
-        has_other_waiters: bool,
-    ) -> Option<StoreUpdateSubscription> {
+    pub(in crate::core) fn changed_subscription(&mut self, has_other_waiters: bool) -> Option<StoreUpdateSubscription> {
         if self.is_subscribing {
             return None;
         }
@@ -304,17 +295,17 @@ impl Watches {
     }
 
     /// Whether any watch can get eager progress notifications.
-    pub(in crate::api::core) fn takes_hints(&self) -> bool {
+    pub(in crate::core) fn takes_hints(&self) -> bool {
         self.hub.takes_hints()
     }
 
     /// Records a progress request on the stream. Returns whether progress hints can concern it.
-    pub(in crate::api::core) fn expect_waits(&mut self, caller: Caller, now: Duration) -> bool {
+    pub(in crate::core) fn expect_waits(&mut self, caller: Caller, now: Duration) -> bool {
         self.hub.expect_waits(caller.tag, now)
     }
 
     /// Applies progress hints to the watches on the caller's connection. Returns whether they concern any.
-    pub(in crate::api::core) fn hint_own(&mut self, caller: Caller, hints: impl Iterator<Item = ProgressHint>) -> bool {
+    pub(in crate::core) fn hint_own(&mut self, caller: Caller, hints: impl Iterator<Item = ProgressHint>) -> bool {
         let connection = caller.call.connection.slot() as u64;
         let concerned = hints.filter(|hint| self.hub.hint_own(*hint, connection)).count();
         self.is_due |= concerned > 0 && self.hub.needs_every_view();

@@ -2,14 +2,14 @@
 //! more while it receives responses.
 
 use super::{invalid, messages};
-use crate::api::core::CoreHandle;
-use crate::api::method::Method;
+use crate::core::CoreHandle;
+use crate::method::Method;
 use bytes::Bytes;
-use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+use ringd_grpc_server::{HttpExchangeId, Net};
+use ringd_log_core::limits::GRPC_OVERHEAD_BYTES;
 use ringd_proto::schema::Schema;
+use ringd_reactor::serve::Notify;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::{HttpExchangeId, Net};
-use ringd_runtime::reactor::serve::Notify;
 use std::collections::VecDeque;
 use std::rc::Rc;
 

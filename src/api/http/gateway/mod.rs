@@ -8,19 +8,19 @@ mod routes;
 mod websocket;
 
 use super::response::{AllowedOrigin, Response, respond};
-use crate::api::core::CoreEnv;
-use crate::api::core::settings::RequestSettings;
-use crate::api::error;
-use crate::api::method::Method;
+use crate::core::CoreEnv;
+use crate::core::settings::RequestSettings;
+use crate::error;
+use crate::method::Method;
 use body::{OpenBody, RequestMessages};
 use responder::HttpResponseWriter;
-use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+use ringd_grpc_server::{HttpExchangeId, Net, OriginatingClientRequest};
+use ringd_log_core::limits::GRPC_OVERHEAD_BYTES;
 use ringd_proto::json::{self, write_string};
 use ringd_proto::schema::{self, Schema};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status, parse_timeout};
 use ringd_rpc::http::http1::Request;
-use ringd_runtime::net::{HttpExchangeId, Net, OriginatingClientRequest};
-use ringd_runtime::reactor::serve;
 use std::time::Duration;
 
 /// The gateway's path prefix, and its deprecated alias.

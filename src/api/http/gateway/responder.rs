@@ -7,18 +7,18 @@
 
 use super::body::RequestMessages;
 use super::{JSON, error_response, http_status, ok_response, status_json};
-use crate::api::core::{CoreHandle, InProcessCall};
-use crate::api::http::response::{AllowedOrigin, Response, respond, start};
-use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
+use crate::core::{CoreHandle, InProcessCall};
+use crate::http::response::{AllowedOrigin, Response, respond, start};
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES};
+use crate::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use bytes::Bytes;
+use ringd_grpc_server::{HttpExchangeId, InProcessResponsePart};
 use ringd_proto::json::ProtoToJsonWriter;
 use ringd_proto::schema::Schema;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
 use ringd_rpc::http::http1::ResponseError;
 use ringd_rpc::limits::HTTP_STALL_SECONDS;
-use ringd_runtime::net::{HttpExchangeId, InProcessResponsePart};
-use ringd_runtime::reactor::serve;
 use std::time::{Duration, Instant};
 
 /// How long a streamed message waits for memory to be sent as one HTTP/1.1 chunk. After that it is sent in several.

@@ -1,6 +1,6 @@
 //! The gateway's routes.
 
-use crate::api::method::Method;
+use crate::method::Method;
 
 /// The gateway's paths after `/v3/`. Some gRPC methods have two paths.
 const ROUTES: &[(&str, Method)] = &[

@@ -8,18 +8,18 @@ use super::responder::{
     JsonSink, LINE_START, StreamError, drained, line_length, reserve, send_buffered, whole_message, write_line,
 };
 use super::{invalid, messages, metadata, method, schemas, status_json};
-use crate::api::core::{CoreEnv, CoreHandle, InProcessCall};
-use crate::api::error;
-use crate::api::http::response::{AllowedOrigin, Response, respond};
-use crate::api::method::Method;
+use crate::core::{CoreEnv, CoreHandle, InProcessCall};
+use crate::error;
+use crate::http::response::{AllowedOrigin, Response, respond};
 use crate::limits::API_PART_BYTES;
+use crate::method::Method;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::{Buf, Bytes};
+use ringd_grpc_server::{HttpExchangeId, InProcessResponsePart, Net, OriginatingClientRequest};
 use ringd_proto::schema::Schema;
+use ringd_reactor::serve::{self, Notify};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1::Request;
-use ringd_runtime::net::{HttpExchangeId, InProcessResponsePart, Net, OriginatingClientRequest};
-use ringd_runtime::reactor::serve::{self, Notify};
 use sha1::{Digest, Sha1};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

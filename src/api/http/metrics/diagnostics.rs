@@ -1,9 +1,10 @@
 //! The metrics of `--metrics-prefixes` and `--audit-log`. They are exported only if those flags are set.
 
-use crate::api::core::settings::MetricsSources;
-use ringd_base::metrics::MetricType::Counter;
-use ringd_base::metrics::{Cell, KeyPrefixCounters, KeyPrefixMetrics, MetricsText};
-use ringd_proto::keys::printable;
+use crate::core::settings::MetricsSources;
+use crate::counters::{KeyPrefixCounters, KeyPrefixMetrics};
+use ringd_keys::printable;
+use ringd_metrics::MetricType::Counter;
+use ringd_metrics::{Cell, MetricsText};
 use std::sync::atomic::Ordering;
 
 /// The value of the metric label `prefix` for all keys whose prefix has no series of its own.

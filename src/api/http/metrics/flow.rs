@@ -1,9 +1,10 @@
 //! The metrics of flow control.
 
-use ringd_base::metrics::MetricType::{Counter, Gauge, Histogram};
-use ringd_base::metrics::{MetricsText, Registry, SharedHistogram};
-use ringd_engine::log_core::mailbox::messages::Status;
+use crate::counters::Registry;
 use ringd_flow::WaitReason;
+use ringd_log_core::mailbox::messages::Status;
+use ringd_metrics::MetricType::{Counter, Gauge, Histogram};
+use ringd_metrics::{MetricsText, SharedHistogram};
 
 /// Writes the metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry, status: Option<&Status>) {

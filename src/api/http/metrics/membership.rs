@@ -1,10 +1,10 @@
 //! The metrics of member roles and automatic membership changes. They exist only while some member sets a membership
 //! flag, such as `--learner-role`.
 
-use ringd_base::metrics::MetricType::{Counter, Gauge};
-use ringd_base::metrics::MetricsText;
-use ringd_engine::log_core::mailbox::messages::Status;
-use ringd_engine::log_core::mailbox::profile::{AutopilotCounts, MemberRole};
+use ringd_log_core::mailbox::messages::Status;
+use ringd_log_core::mailbox::profile::{AutopilotCounts, MemberRole};
+use ringd_metrics::MetricType::{Counter, Gauge};
+use ringd_metrics::MetricsText;
 use ringd_state_machine::state::members::Member;
 
 pub(super) fn put(text: &mut MetricsText, status: &Status) {

@@ -1,13 +1,14 @@
 //! Attributes the resident memory: to the shares of the budget, and to the uses that have no limit of their own.
 
-use crate::api::core::settings::MemorySettings;
-use crate::api::read::records::SHARED_PAGE_BYTES;
-use ringd_base::memory::Class;
-use ringd_base::metrics::MetricType::Gauge;
-use ringd_base::metrics::{CoreMetrics, MetricsText, ProcessStats};
-use ringd_base::tally;
-use ringd_engine::log_core::memory::MemoryUse;
-use ringd_runtime::reactor::allocator;
+use crate::core::settings::MemorySettings;
+use crate::counters::CoreMetrics;
+use crate::read::records::SHARED_PAGE_BYTES;
+use ringd_log_core::memory::MemoryUse;
+use ringd_memory::pool::Class;
+use ringd_memory::tally;
+use ringd_metrics::MetricType::Gauge;
+use ringd_metrics::{MetricsText, ProcessStats};
+use ringd_reactor::allocator;
 use ringd_state_machine::limits::{WATCH_BYTES, WATCH_STREAM_BYTES};
 use ringd_storage::pages::CacheUsage;
 use std::sync::atomic::Ordering::Relaxed;

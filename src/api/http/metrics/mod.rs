@@ -17,19 +17,20 @@ mod ringd;
 mod scrub;
 mod watches;
 
-pub(crate) use process::DROPPED_LOG_LINES;
+pub use process::DROPPED_LOG_LINES;
 
 use super::health::{self, ProbeKind};
-use crate::api::core::settings::MemberSettings;
-use crate::api::core::{ApiSettings, ReadPath};
-use crate::api::member_files::VolumeUsage;
-use crate::api::method::Method;
+use crate::core::settings::MemberSettings;
+use crate::core::{ApiSettings, ReadPath};
+use crate::counters::{CoreMetrics, Registry};
+use crate::member_files::VolumeUsage;
+use crate::method::Method;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
-use ringd_base::metrics::MetricType::{Counter, Gauge, Histogram};
-use ringd_base::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
 use ringd_config::feature_gates::FeatureGates;
-use ringd_engine::log_core::counters::LeaderChangeCause;
-use ringd_engine::log_core::mailbox::messages::{QuotaReport, Status};
+use ringd_log_core::counters::LeaderChangeCause;
+use ringd_log_core::mailbox::messages::{QuotaReport, Status};
+use ringd_metrics::MetricType::{Counter, Gauge, Histogram};
+use ringd_metrics::{MetricsText, SharedHistogram};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
@@ -39,7 +40,7 @@ use ringd_state_machine::state_table::ClusterRole;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.
-pub(crate) fn registry(cores: usize, extensive: bool) -> Registry {
+pub fn registry(cores: usize, extensive: bool) -> Registry {
     Registry::new(cores, Method::ALL.len(), health::CHECKS, extensive)
 }
 
@@ -382,7 +383,7 @@ fn put_operations(text: &mut MetricsText, status: &Status, registry: &Registry) 
     }
 }
 
-fn put_numbers(text: &mut MetricsText, numbers: &[(&'static str, metrics::MetricType, &str, f64)]) {
+fn put_numbers(text: &mut MetricsText, numbers: &[(&'static str, ringd_metrics::MetricType, &str, f64)]) {
     for (name, kind, help, value) in numbers {
         text.single(name, *kind, help, *value);
     }

@@ -1,8 +1,8 @@
 //! Per-peer network metrics. A single-node cluster has none.
 
-use crate::peers::transport::counters::{PeerCounters, SnapshotCounters, TransportMetrics};
-use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use ringd_base::metrics::{Cell, MetricsText, SharedHistogram};
+use ringd_metrics::MetricType::{self, Counter, Gauge, Histogram};
+use ringd_metrics::{Cell, MetricsText, SharedHistogram};
+use ringd_peers::transport::counters::{PeerCounters, SnapshotCounters, TransportMetrics};
 
 /// Selects one counter of a peer.
 type CounterSelector = fn(&PeerCounters) -> &Cell;

@@ -1,7 +1,7 @@
 //! etcd metrics that ringd does not measure. They are exported as 0, so that existing dashboards and alerts find them.
 
-use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use ringd_base::metrics::{Buckets, MetricsText, exponential};
+use ringd_metrics::MetricType::{self, Counter, Gauge, Histogram};
+use ringd_metrics::{Buckets, MetricsText, exponential};
 
 const NUMBERS: &[(&str, MetricType, &str, f64)] = &[
     (

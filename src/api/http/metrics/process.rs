@@ -1,12 +1,13 @@
 //! Process metrics, with the names of Prometheus' Go client.
 
 use super::put_numbers;
-use ringd_base::metrics::MetricType::{Counter, Gauge};
-use ringd_base::metrics::{MetricsText, ProcessStats, Registry};
+use crate::counters::Registry;
+use ringd_metrics::MetricType::{Counter, Gauge};
+use ringd_metrics::{MetricsText, ProcessStats};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The log lines that an output did not take. The logger starts before there is a registry.
-pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
+pub static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// All series about the process and about scrapes.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

@@ -3,10 +3,11 @@
 //! A scrape needs no login, and the match of a `*` is part of a key. So a matched prefix is named only if
 //! `--metrics-prefixes` lists it. The fullest of the unlisted prefixes appears under the quota's own prefix.
 
-use ringd_base::metrics::MetricType::{Counter, Gauge};
-use ringd_base::metrics::{KeyPrefixMetrics, MetricsText};
-use ringd_engine::log_core::mailbox::messages::QuotaReport;
-use ringd_proto::keys::printable;
+use crate::counters::KeyPrefixMetrics;
+use ringd_keys::printable;
+use ringd_log_core::mailbox::messages::QuotaReport;
+use ringd_metrics::MetricType::{Counter, Gauge};
+use ringd_metrics::MetricsText;
 use ringd_proto::ringdpb::{Quota, QuotaPrefixUsage};
 use std::collections::BTreeSet;
 

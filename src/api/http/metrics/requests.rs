@@ -1,8 +1,9 @@
 //! Per-method request metrics: counts, status codes and latencies.
 
-use crate::api::method::Method;
-use ringd_base::metrics::MetricType::{Counter, Histogram};
-use ringd_base::metrics::{self, CODES, MergedLatencyHistogram, MethodMetrics, MetricsText, Registry, SharedHistogram};
+use crate::counters::{CODES, MethodMetrics, Registry};
+use crate::method::Method;
+use ringd_metrics::MetricType::{Counter, Histogram};
+use ringd_metrics::{MergedLatencyHistogram, MetricsText, SharedHistogram};
 use std::collections::BTreeMap;
 
 /// The type of a method as `grpc_prometheus` names it.
@@ -24,7 +25,7 @@ pub(super) fn request_type(method: Method) -> &'static str {
 
 /// Latencies of the unary methods that have been called: with etcd's buckets, then with finer ones.
 pub(super) fn put_requests(text: &mut MetricsText, registry: &Registry) {
-    let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::LatencyHistogram| {
+    let summed = |method: Method, of: fn(&MethodMetrics) -> &ringd_metrics::LatencyHistogram| {
         let mut sum = MergedLatencyHistogram::default();
         let cores = registry.cores();
         cores.for_each(|core| sum.add(of(&core.methods[method as usize])));

@@ -1,14 +1,15 @@
 //! Metrics that etcd does not have: thread activity, mailboxes, page caches and group commits.
 
 use super::memory::{self, LOG};
-use crate::api::core::ApiSettings;
-use crate::api::member_files::VolumeUsage;
-use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use ringd_base::metrics::{CoreMetrics, MetricsText};
-use ringd_engine::limits::LEADER_CHANGES_WINDOW;
-use ringd_engine::log_core::mailbox::messages::Status;
-use ringd_engine::log_core::memory::MemoryUse;
-use ringd_runtime::reactor::activity::{MailboxGauge, ThreadStats};
+use crate::core::ApiSettings;
+use crate::counters::CoreMetrics;
+use crate::member_files::VolumeUsage;
+use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
+use ringd_log_core::mailbox::messages::Status;
+use ringd_log_core::memory::MemoryUse;
+use ringd_metrics::MetricType::{self, Counter, Gauge, Histogram};
+use ringd_metrics::MetricsText;
+use ringd_reactor::activity::{MailboxGauge, ThreadStats};
 use ringd_state_machine::state_table::MemberState;
 
 /// Writes all ringd-specific metrics; those of the log core only if there is a `status`.

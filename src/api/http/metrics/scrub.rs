@@ -1,8 +1,9 @@
 //! The metrics of the scrubber, and of the files that a member rewrites from its memory.
 
-use ringd_base::metrics::MetricType::{Counter, Gauge};
-use ringd_base::metrics::{Cell, MetricsText, ScrubMetrics};
-use ringd_engine::log_core::mailbox::messages::Status;
+use crate::counters::ScrubMetrics;
+use ringd_log_core::mailbox::messages::Status;
+use ringd_metrics::MetricType::{Counter, Gauge};
+use ringd_metrics::{Cell, MetricsText};
 
 /// Writes the metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, scrub: &ScrubMetrics, status: Option<&Status>) {

@@ -1,8 +1,9 @@
 //! Watch metrics, and the bytes of all gRPC messages.
 
 use super::{HistogramSelector, put_times};
-use ringd_base::metrics::MetricType::{Counter, Gauge};
-use ringd_base::metrics::{MetricsText, Registry};
+use crate::counters::Registry;
+use ringd_metrics::MetricType::{Counter, Gauge};
+use ringd_metrics::MetricsText;
 
 /// All series about watches.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

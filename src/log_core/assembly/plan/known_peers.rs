@@ -7,7 +7,7 @@
 use crate::assembly::obstacle::DataCopy;
 use crate::assembly::presence::{BootstrapFlags, MemberReport, Presence, PresenceResponse, Seat};
 use crate::limits::assembly::{CALLERS_MAX, PEERS_MAX, ROUND_PAUSE_MIN, SETTLED_PEER_PAUSE};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use std::fmt::Display;
 use std::time::Duration;
 

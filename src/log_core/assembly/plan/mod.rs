@@ -10,7 +10,7 @@ use super::volume::SetAside;
 use crate::consensus::node::quorum;
 use crate::consensus::replica::Identity;
 use crate::limits::assembly::SETTLED_PEER_PAUSE;
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_state_machine::state::members::Member;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -10,7 +10,7 @@
 use super::Node;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 
 /// Election timeouts by which a member with a stuck core postpones each campaign.
 const STUCK_CAMPAIGN_DELAY_ELECTIONS: usize = 5;

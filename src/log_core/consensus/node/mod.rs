@@ -34,7 +34,7 @@ use crate::limits::{
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use rounds::Rounds;
 use slow_votes::VoteGrace;
 use std::collections::VecDeque;

@@ -13,7 +13,7 @@
 use super::{Node, quorum};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 
 impl Node {
     /// Starts a ReadIndex request. `context` must never have been used by any member: a late response to the first use

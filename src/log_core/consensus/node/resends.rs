@@ -9,7 +9,7 @@
 use super::Node;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, Storage};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 
 /// Up to this size, repeating the entries is cheaper than the round trip that asks for them.
 const CHEAP_RESEND_BYTES: usize = 4 << 10;

@@ -14,7 +14,7 @@
 use super::Node;
 use crate::limits::VOTE_GRACE_ELECTIONS_MAX;
 use raft::eraftpb::Message;
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 
 /// The extension of a member's election timeout.
 #[derive(Default)]

@@ -10,7 +10,7 @@
 use super::Node;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 
 /// Whether the message is a receipt.
 pub(super) fn is_receipt(message: &Message) -> bool {

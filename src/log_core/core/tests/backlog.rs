@@ -1,10 +1,10 @@
 //! Committed entries that cost far more than their size, as another member can propose them (safety rules 18 and 19).
 
 use super::*;
+use crate::apply::pause::ApplyPause;
 use crate::budget::MemoryBudget;
-use crate::log_core::apply::pause::ApplyPause;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_base::memory::Pool;
+use ringd_disk::faulty::FaultyDisk;
+use ringd_memory::pool::Pool;
 
 const MIB: usize = 1 << 20;
 

@@ -1,8 +1,8 @@
 //! The parts of a checkpoint that another thread does, and their pace.
 
 use super::*;
-use crate::log_core::checkpoint::schedule::CHECKPOINT_INTERVAL;
-use crate::log_core::core::{CheckpointJob, CheckpointPace};
+use crate::checkpoint::schedule::CHECKPOINT_INTERVAL;
+use crate::core::{CheckpointJob, CheckpointPace};
 use ringd_flow::limits::LOAD_INTERVAL;
 use ringd_state_machine::state::delta::fixtures::letters;
 

@@ -1,8 +1,8 @@
 //! Tests that a large compaction is spread over time while writes arrive.
 
 use super::*;
+use crate::checkpoint::schedule::CHECKPOINT_INTERVAL;
 use crate::limits::CHECKPOINT_DELETES_MAX;
-use crate::log_core::checkpoint::schedule::CHECKPOINT_INTERVAL;
 
 const KEYS: usize = 5000;
 

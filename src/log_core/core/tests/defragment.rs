@@ -1,7 +1,7 @@
 //! A defragmentation beside the log core's other work: writes, compactions, a full disk and a shutdown.
 
 use super::*;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_storage::pages::DefragmentationError;
 
 const SECRET: &[u8] = b"correct horse battery staple";

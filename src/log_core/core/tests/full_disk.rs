@@ -2,8 +2,8 @@
 //! release that reserved no space for tombstones.
 
 use super::*;
-use crate::log_core::apply::stall::APPLY_STALL;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use crate::apply::stall::APPLY_STALL;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 
 const KEYS: usize = 4000;
 

@@ -2,8 +2,8 @@
 //! timing of checkpoints and crashes. `RINGD_FULL_DISK_SEEDS` sets the number of random runs.
 
 use super::*;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::faulty::FaultyDisk;
+use ringd_disk::medium::SeededRng;
 
 const MIB: usize = 1 << 20;
 /// The bytes of keys and values in the store before the disk fills up.

@@ -1,8 +1,8 @@
 //! Disk use follows the load, and every accepted write can be stored whenever the disk fills up.
 
 use super::*;
-use crate::log_core::space::disk_limits::DiskLimits;
-use ringd_base::io::faulty::FaultyDisk;
+use crate::space::disk_limits::DiskLimits;
+use ringd_disk::faulty::FaultyDisk;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 200 << 10;

@@ -3,7 +3,7 @@
 use super::rules::{PAGE_FILE, frugal, put_all, tear_meta};
 use super::*;
 use crate::logged::logged;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 
 #[test]
 fn fallback_from_a_torn_meta_page_is_logged() {

@@ -1,9 +1,9 @@
 //! Tests that the raft log, apply and checkpoints stay within their memory limits.
 
 use super::*;
+use crate::checkpoint::schedule::CHECKPOINT_INTERVAL;
 use crate::limits::{APPLY_SLICE_BYTES, LOADER_READS};
-use crate::log_core::checkpoint::schedule::CHECKPOINT_INTERVAL;
-use ringd_base::io::disk::{DiskCompletion, Operation};
+use ringd_disk::disk::{DiskCompletion, Operation};
 use std::collections::HashSet;
 
 fn put(key: &str, value: usize) -> InternalRaftRequest {
@@ -423,7 +423,7 @@ fn compare_of_many_values_fetches_them_in_bounded_batches() {
     const KEYS: usize = 3000;
     let mut boot = boot();
     boot.options.memory.window = 1;
-    boot.options.memory.pool = ringd_base::memory::PoolBounds::fixed(|_| 256 << 10);
+    boot.options.memory.pool = ringd_memory::pool::PoolBounds::fixed(|_| 256 << 10);
     let mut harness = LogCoreHarness::new(boot);
     for key in 0..KEYS {
         harness.apply(put(&format!("key{key:04}"), if key == KEYS - 1 { 1001 } else { 1000 }));

@@ -19,16 +19,16 @@ mod scrub;
 mod space;
 
 use super::{LogCore, Options};
+use crate::boot::{BootOptions, start};
 use crate::consensus::replica::{Identity, ReplicaOptions};
-use crate::log_core::boot::{BootOptions, start};
-use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
-use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::memory::MemoryLimits;
+use crate::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use crate::mailbox::messages::{Reply, Request, RequestDropReason};
+use crate::memory::MemoryLimits;
 use entries::*;
 use prost::Message;
-use ringd_base::io::disk::{Disk, Operation};
-use ringd_base::io::memory::MemoryDisk;
 use ringd_config::values::AutoCompaction;
+use ringd_disk::disk::{Disk, Operation};
+use ringd_disk::memory::MemoryDisk;
 use ringd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp,
     TxnRequest, compare, request_op,
@@ -372,7 +372,7 @@ fn foreign_data_is_refused_untouched() {
         disk.call(Operation::CreateDirectory { path: path.into() }).unwrap();
     }
     let path = std::path::Path::new("/data/member/snap/db");
-    disk.open(path, ringd_base::io::disk::OpenMode::CreateNew).unwrap();
+    disk.open(path, ringd_disk::disk::OpenMode::CreateNew).unwrap();
     let error = start(&mut disk, boot(), || Duration::ZERO)
         .err()
         .expect("refused")
@@ -399,16 +399,14 @@ fn files(disk: &MemoryDisk) -> Vec<(String, Vec<u8>)> {
 
 fn replace(disk: &mut MemoryDisk, path: &str, text: &[u8]) {
     let _ = disk.call(Operation::Remove { path: path.into() });
-    let (file, _) = disk
-        .open(path.as_ref(), ringd_base::io::disk::OpenMode::CreateNew)
-        .unwrap();
+    let (file, _) = disk.open(path.as_ref(), ringd_disk::disk::OpenMode::CreateNew).unwrap();
     overwrite(disk, file, text);
 }
 
 /// Writes a file from offset 0 and closes it.
-fn overwrite(disk: &mut impl Disk, file: ringd_base::io::disk::FileId, bytes: &[u8]) {
-    let length = bytes.len().next_multiple_of(ringd_base::io::buffer::ALIGNMENT);
-    let mut buffer = ringd_base::io::buffer::AlignedBuffer::zeroed(length);
+fn overwrite(disk: &mut impl Disk, file: ringd_disk::disk::FileId, bytes: &[u8]) {
+    let length = bytes.len().next_multiple_of(ringd_disk::buffer::ALIGNMENT);
+    let mut buffer = ringd_disk::buffer::AlignedBuffer::zeroed(length);
     buffer[..bytes.len()].copy_from_slice(bytes);
     disk.call(Operation::Write {
         file,

@@ -1,7 +1,7 @@
 //! Safety rules 6 and 8: the WAL reaches back to the older meta page, and readers can't pin unlimited space.
 
 use super::*;
-use ringd_base::io::faulty::FaultyDisk;
+use ringd_disk::faulty::FaultyDisk;
 use ringd_storage::limits::pages::PAGE_BYTES;
 use std::ops::Range;
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! The scrubber on a running member, and the rewrites that follow its findings.
 
 use super::*;
-use crate::log_core::mailbox::scrub::RewritableCorruption;
-use crate::log_core::repair::scrub::{ScrubStep, Scrubber};
-use ringd_base::io::disk::DiskError;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
-use ringd_base::io::medium::SeededRng;
-use ringd_base::io::volume::{InMemoryFileSystem, errno};
+use crate::mailbox::scrub::RewritableCorruption;
+use crate::repair::scrub::{ScrubStep, Scrubber};
+use ringd_disk::disk::DiskError;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::medium::SeededRng;
+use ringd_disk::volume::{InMemoryFileSystem, errno};
 use ringd_storage::limits::pages::PAGE_BYTES;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

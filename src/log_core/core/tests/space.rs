@@ -2,9 +2,9 @@
 //! automatically. Also covers unreadable pages.
 
 use super::*;
-use crate::log_core::checkpoint::schedule::CHECKPOINT_INTERVAL;
+use crate::checkpoint::schedule::CHECKPOINT_INTERVAL;
 use crate::peer_protocol::messages::TransportEvent;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use std::path::Path;
@@ -262,7 +262,7 @@ fn nospace_is_disarmed_when_space_is_available_again() {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
     let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
-    let by_hand = crate::log_core::space::alarm(AlarmType::Nospace, 7);
+    let by_hand = crate::space::alarm(AlarmType::Nospace, 7);
     harness
         .request(by_hand, 0)
         .expect("a reply")

@@ -31,10 +31,10 @@ pub use plan::AutopilotAction;
 use super::conf_change;
 use crate::assembly::presence::Applicant;
 use crate::consensus::node::Node;
-use crate::log_core::mailbox::messages::MemberChange;
-use crate::log_core::mailbox::profile::{AutopilotCounts, MemberRole, MembershipStatus, Profile, SpaceReport};
-use crate::log_core::options::Options;
-use crate::log_core::requests::read_index::ReadIndexRounds;
+use crate::mailbox::messages::MemberChange;
+use crate::mailbox::profile::{AutopilotCounts, MemberRole, MembershipStatus, Profile, SpaceReport};
+use crate::options::Options;
+use crate::requests::read_index::ReadIndexRounds;
 use applicants::Applicants;
 use backoff::LeadershipBackoff;
 use notices::LoggedMembershipNotices;
@@ -42,8 +42,8 @@ use observations::Observations;
 use plan::MembershipChangePlanner;
 use profiles::Profiles;
 use raft::eraftpb::{ConfChange, Message};
-use ringd_base::injected_bug::is_injected;
 use ringd_config::membership::MembershipConfig;
+use ringd_injected_bugs::is_injected;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::members::Members;
 use std::time::Duration;
@@ -102,12 +102,12 @@ impl Autopilot {
     }
 
     /// Whether member `id` is known to be out of space.
-    pub(in crate::log_core) fn lacks_space(&self, id: u64) -> bool {
+    pub(crate) fn lacks_space(&self, id: u64) -> bool {
         (self.profiles.get(id)).is_some_and(|profile| profile.space.lacks.is_some())
     }
 
     /// The members that must not get the leadership while another can (safety rule 29).
-    pub(in crate::log_core) fn unfit_members(&self, state: &State) -> impl Iterator<Item = u64> {
+    pub(crate) fn unfit_members(&self, state: &State) -> impl Iterator<Item = u64> {
         let ids = state.members().iter().map(|member| member.id);
         ids.filter(|id| self.profiles.is_unfit(*id, state.alarms()))
     }
@@ -118,18 +118,18 @@ impl Autopilot {
     }
 
     /// A peer's last profile, and when it arrived.
-    pub(in crate::log_core) fn last_profile(&self, id: u64) -> Option<&(Profile, Duration)> {
+    pub(crate) fn last_profile(&self, id: u64) -> Option<&(Profile, Duration)> {
         self.profiles.last(id)
     }
 
     /// Whether `id` is known to be a read-only replica.
-    pub(in crate::log_core) fn is_read_only(&self, id: u64, members: &Members) -> bool {
+    pub(crate) fn is_read_only(&self, id: u64, members: &Members) -> bool {
         let role = members.get(id).map(|member| self.profiles.role(member));
         role == Some(MemberRole::ReadOnly)
     }
 
     /// Records the profile that a peer has just reported.
-    pub(in crate::log_core) fn on_profile(&mut self, profile: Profile, members: &Members, now: Duration) {
+    pub(crate) fn on_profile(&mut self, profile: Profile, members: &Members, now: Duration) {
         notices::log_space(&profile, self.profiles.get(profile.id), members);
         self.profiles.insert(profile, members, now);
         // A member at the edge of its quota has space now and then. It must keep it for the stable time.
@@ -141,14 +141,14 @@ impl Autopilot {
     }
 
     /// Records an authorized request to join.
-    pub(in crate::log_core) fn on_applicant(&mut self, applicant: Applicant, now: Duration) {
+    pub(crate) fn on_applicant(&mut self, applicant: Applicant, now: Duration) {
         if self.config.assembles {
             self.applicants.insert(applicant, now);
         }
     }
 
     /// Encodes the addition that [`Self::poll`] has just returned.
-    pub(in crate::log_core) fn encode_addition(&self, applicant: u64, id: u64, members: &Members) -> ConfChange {
+    pub(crate) fn encode_addition(&self, applicant: u64, id: u64, members: &Members) -> ConfChange {
         let applicant = self.applicants.get(applicant).expect("the plan names an applicant");
         let mut member = applicant.seat.voter(applicant.id);
         let learners = members.iter().filter(|member| member.is_learner).count();
@@ -164,28 +164,28 @@ impl Autopilot {
     }
 
     /// Records a raft message from a peer.
-    pub(in crate::log_core) fn on_message(&mut self, message: &Message, now: Duration) {
+    pub(crate) fn on_message(&mut self, message: &Message, now: Duration) {
         if let Some(observations) = &mut self.observations {
             observations.on_message(message, now);
         }
     }
 
     /// Records that the connection to peer `id` broke. The peer may restart with another profile.
-    pub(in crate::log_core) fn on_disconnect(&mut self, id: u64) {
+    pub(crate) fn on_disconnect(&mut self, id: u64) {
         if let Some(observations) = &mut self.observations {
             observations.interrupt(id);
         }
     }
 
     /// Sets this member's space, and whether it would give up leadership if it got it.
-    pub(in crate::log_core) fn set_condition(&mut self, space: SpaceReport, declines_leadership: bool) {
+    pub(crate) fn set_condition(&mut self, space: SpaceReport, declines_leadership: bool) {
         self.profiles.own.space = space;
         self.profiles.own.declines_leadership = declines_leadership;
     }
 
     /// Advances by one raft tick. The caller must carry out a returned membership change or leadership transfer
     /// immediately, as the leader. `may_act` is true on an established leader that is not shutting down.
-    pub(in crate::log_core) fn poll(
+    pub(crate) fn poll(
         &mut self,
         node: &Node,
         state: &State,
@@ -275,7 +275,7 @@ impl Autopilot {
     }
 
     /// A copy of the members' profiles and the counts of automatic membership changes.
-    pub(in crate::log_core) fn status(&self, members: &Members) -> MembershipStatus {
+    pub(crate) fn status(&self, members: &Members) -> MembershipStatus {
         MembershipStatus {
             own: self.profiles.own,
             peers: self.profiles.peers().map(|profile| (profile.id, *profile)).collect(),

@@ -2,7 +2,7 @@
 
 use super::plan::AutopilotObstacle;
 use super::profiles::Profiles;
-use crate::log_core::mailbox::profile::{MemberRole, Profile};
+use crate::mailbox::profile::{MemberRole, Profile};
 use ringd_config::membership::LearnerRole;
 use ringd_state_machine::state::members::Members;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The last known profile of each member.
 
-use crate::log_core::mailbox::profile::{MemberRole, Profile};
+use crate::mailbox::profile::{MemberRole, Profile};
 use ringd_state_machine::state::alarm::Alarms;
 use ringd_state_machine::state::members::{Member, Members};
 use std::collections::BTreeMap;

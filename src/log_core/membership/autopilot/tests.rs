@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::assembly::presence::Seat;
-use crate::log_core::mailbox::profile::SpaceShortage;
+use crate::mailbox::profile::SpaceShortage;
 use AutopilotAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
 use ringd_config::membership::LearnerRole;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};

@@ -1,15 +1,15 @@
 //! Carries out the leader's automatic membership changes and leadership transfers.
 
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::log_core::mailbox::profile::{Profile, SpaceShortage};
-use crate::log_core::membership::Membership;
-use crate::log_core::membership::autopilot::{Autopilot, AutopilotAction};
-use crate::log_core::membership::conf_change;
-use crate::log_core::requests::Requests;
-use crate::log_core::space;
-use crate::log_core::storage::Storage;
+use crate::context::LogContext;
+use crate::health::Health;
+use crate::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::mailbox::profile::{Profile, SpaceShortage};
+use crate::membership::Membership;
+use crate::membership::autopilot::{Autopilot, AutopilotAction};
+use crate::membership::conf_change;
+use crate::requests::Requests;
+use crate::space;
+use crate::storage::Storage;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;

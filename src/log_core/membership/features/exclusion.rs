@@ -19,9 +19,9 @@
 
 use super::FeatureSupport;
 use crate::consensus::node::Node;
-use crate::log_core::replication::connectivity::ConnectedPeers;
+use crate::replication::connectivity::ConnectedPeers;
 use raft::eraftpb::MessageType;
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
 use ringd_state_machine::state::members::RecordedSupport;

@@ -1,12 +1,12 @@
 //! Proposes the changes of the cluster features, and confirms the members' support for the stored ones.
 
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::membership::Membership;
-use crate::log_core::membership::conf_change;
-use crate::log_core::membership::features::FeatureSupport;
-use crate::log_core::membership::features::exclusion::SupportFacts;
-use crate::log_core::requests::Requests;
+use crate::context::LogContext;
+use crate::health::Health;
+use crate::membership::Membership;
+use crate::membership::conf_change;
+use crate::membership::features::FeatureSupport;
+use crate::membership::features::exclusion::SupportFacts;
+use crate::requests::Requests;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use std::time::Duration;
 

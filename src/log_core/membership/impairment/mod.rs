@@ -11,9 +11,9 @@
 pub(super) mod paused;
 mod wiring;
 
-use crate::log_core::mailbox::profile::{Impairment, Profile, SpaceReport, SpaceShortage};
-use crate::log_core::space::{LimitScope, LimitScopes};
-use ringd_base::injected_bug::is_injected;
+use crate::mailbox::profile::{Impairment, Profile, SpaceReport, SpaceShortage};
+use crate::space::{LimitScope, LimitScopes};
+use ringd_injected_bugs::is_injected;
 use std::time::Duration;
 
 /// How long a connected peer's profile is awaited.

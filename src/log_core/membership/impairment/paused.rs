@@ -4,12 +4,12 @@
 //! not fit. So it gets a snapshot once the leader's index fits its memory. Until then it gets none, since it could not
 //! start from one.
 
-use crate::log_core::context::LogContext;
-use crate::log_core::membership::Membership;
-use crate::log_core::requests::Requests;
-use crate::log_core::space;
-use crate::log_core::storage::Storage;
+use crate::context::LogContext;
+use crate::membership::Membership;
 use crate::peer_protocol::messages::TransportCommand;
+use crate::requests::Requests;
+use crate::space;
+use crate::storage::Storage;
 use ringd_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl Membership {
     }
 
     /// Takes back the snapshots that a paused member could not hold.
-    pub(in crate::log_core::membership) fn withhold_from_paused(&self, cx: &mut LogContext) {
+    pub(in crate::membership) fn withhold_from_paused(&self, cx: &mut LogContext) {
         if self.paused.0.is_empty() {
             return;
         }

@@ -1,16 +1,16 @@
 //! Takes an impaired member out of service, and moves the leadership off a member that is unfit (safety rule 69).
 
 use crate::consensus::node::quorum;
-use crate::log_core::context::LogContext;
-use crate::log_core::health::Health;
-use crate::log_core::mailbox::profile::{Impairment, SpaceShortage};
-use crate::log_core::membership::Membership;
-use crate::log_core::membership::autopilot::Autopilot;
-use crate::log_core::membership::impairment::{ImpairmentFacts, PeerFacts};
-use crate::log_core::replication::connectivity::ConnectedPeers;
-use crate::log_core::replication::leadership::LeaderDefect;
-use crate::log_core::space;
-use crate::log_core::storage::Storage;
+use crate::context::LogContext;
+use crate::health::Health;
+use crate::mailbox::profile::{Impairment, SpaceShortage};
+use crate::membership::Membership;
+use crate::membership::autopilot::Autopilot;
+use crate::membership::impairment::{ImpairmentFacts, PeerFacts};
+use crate::replication::connectivity::ConnectedPeers;
+use crate::replication::leadership::LeaderDefect;
+use crate::space;
+use crate::storage::Storage;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::MemberState;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::{MessageOutput, WireError};
 use bytes::Bytes;
-use ringd_base::protobuf::{Fields, Value};
-use ringd_base::varint::{put_varint, varint_length};
+use ringd_wire_format::protobuf::{Fields, Value};
+use ringd_wire_format::varint::{put_varint, varint_length};
 
 const VARINT: u64 = 0;
 const LENGTH_DELIMITED: u64 = 2;

@@ -7,13 +7,13 @@
 
 pub mod native;
 
+use crate::boot::directory::{INSTALLING_FILE, PARTIAL_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::snapshots::{SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_WRITE_BYTES};
-use crate::log_core::boot::directory::{INSTALLING_FILE, PARTIAL_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use crate::peer_protocol::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use raft::eraftpb::{Message, Snapshot};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::backend::{
     ConfState, EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter,

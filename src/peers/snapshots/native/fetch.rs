@@ -3,17 +3,17 @@
 use super::messages::{FetchRequest, PageStreamHead, TransferProgress};
 use super::page_request::{self, IncomingPageStream, PageRequestError};
 use crate::limits::snapshots::{RECEIVED_PARTS_MAX, RETRY_PAUSE, SENDER_SILENCE_MAX, SOURCE_PATIENCE};
-use crate::peers::snapshots::{await_sender, disk};
-use crate::peers::transport::identity::SourceMember;
-use crate::peers::transport::{LocalFuture, Transport};
+use crate::snapshots::{await_sender, disk};
+use crate::transport::identity::SourceMember;
+use crate::transport::{LocalFuture, Transport};
 use bytes::Bytes;
-use ringd_engine::consensus::position::EntryIndexAndTerm;
-use ringd_engine::limits::snapshots::SNAPSHOT_WRITE_BYTES;
-use ringd_engine::log_core::snapshots::receiver::native::{
+use ringd_log_core::consensus::position::EntryIndexAndTerm;
+use ringd_log_core::limits::snapshots::SNAPSHOT_WRITE_BYTES;
+use ringd_log_core::snapshots::receiver::native::{
     NativeReceiveError, NativeReceiver, SnapshotRequirements, discard_partial,
 };
-use ringd_runtime::reactor::disk::ThreadPoolDisk;
-use ringd_runtime::reactor::serve;
+use ringd_reactor::disk::ThreadPoolDisk;
+use ringd_reactor::serve;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 

@@ -13,15 +13,15 @@
 
 use crate::limits::snapshots::SOURCES_MAX;
 use crate::limits::transport::URLS_MAX;
-use crate::peers::transport::counters::SnapshotCounters;
-use crate::peers::transport::identity::{NATIVE_PATH, SourceMember};
-use ringd_engine::limits::POSITION_MAX;
+use crate::transport::counters::SnapshotCounters;
+use crate::transport::identity::{NATIVE_PATH, SourceMember};
+use ringd_log_core::limits::POSITION_MAX;
 use ringd_storage::pages::PageStreamPosition;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-pub use ringd_engine::log_core::snapshots::receiver::native::PageStreamHead;
+pub use ringd_log_core::snapshots::receiver::native::PageStreamHead;
 
 /// The name of native snapshots in `X-Ringd-Accepts`. It stands for page files of formats 1 and 2.
 pub(super) const NATIVE_SNAPSHOTS: &str = "native-snapshots";

@@ -9,18 +9,18 @@ use super::messages::{
 };
 use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE};
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, RAFT_RESPONSE_BYTES_MAX, URLS_MAX};
-use crate::peers::transport::driver::dial::{DialError, OutgoingConnection};
-use crate::peers::transport::driver::peer::Peer;
-use crate::peers::transport::identity::{PAGE_NOT_FOUND, SourceMember, field, truncated};
-use crate::peers::transport::warnings::truncated_reason;
+use crate::transport::driver::dial::{DialError, OutgoingConnection};
+use crate::transport::driver::peer::Peer;
+use crate::transport::identity::{PAGE_NOT_FOUND, SourceMember, field, truncated};
+use crate::transport::warnings::truncated_reason;
 use raft::eraftpb::Message;
-use ringd_engine::peer_protocol::codec::encode_message;
-use ringd_runtime::reactor::serve;
+use ringd_log_core::peer_protocol::codec::encode_message;
+use ringd_reactor::serve;
 use std::io;
 use std::time::Instant;
 
 /// How an offer has ended, other than by an error.
-pub(in crate::peers::snapshots) enum OfferOutcome {
+pub(in crate::snapshots) enum OfferOutcome {
     /// The peer has the snapshot, for which it received this many bytes.
     Received(u64),
     /// The peer needs a bbolt snapshot, for this reason.
@@ -34,7 +34,7 @@ async fn connect(peer: &Peer, url: &str) -> Result<OutgoingConnection, DialError
 }
 
 /// Whether the peer takes native snapshots. etcd and older releases do not know the path.
-pub(in crate::peers::snapshots) async fn is_accepted(peer: &Peer, url: &str) -> Result<bool, DialError> {
+pub(in crate::snapshots) async fn is_accepted(peer: &Peer, url: &str) -> Result<bool, DialError> {
     let mut exchange = connect(peer, url).await?;
     (exchange.send_head(&format!("GET {PROBE_PATH}"), &peer.inner.local, &[])).await?;
     let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
@@ -51,11 +51,7 @@ pub(in crate::peers::snapshots) async fn is_accepted(peer: &Peer, url: &str) -> 
 }
 
 /// Repeats the offer until it has an outcome.
-pub(in crate::peers::snapshots) async fn run(
-    peer: &Peer,
-    url: &str,
-    message: Message,
-) -> Result<OfferOutcome, DialError> {
+pub(in crate::snapshots) async fn run(peer: &Peer, url: &str, message: Message) -> Result<OfferOutcome, DialError> {
     let (number, counters) = (peer.snapshot_number.get(), &peer.counters().snapshots_sent);
     let source = SourceMember {
         id: peer.inner.local.member_id,

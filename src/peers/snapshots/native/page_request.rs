@@ -3,13 +3,13 @@
 use super::messages::{CORRUPT_SOURCE, FetchRequest, NativeMessage, PAGES_PATH, PageStreamHead, SNAPSHOT_FIELD};
 use super::offer;
 use crate::limits::transport::SNAPSHOT_IO_TIMEOUT;
-use crate::peers::transport::Transport;
-use crate::peers::transport::driver::TransportState;
-use crate::peers::transport::driver::dial::{DialError, OutgoingConnection};
-use crate::peers::transport::identity::{SourceMember, field, truncated};
+use crate::transport::Transport;
+use crate::transport::driver::TransportState;
+use crate::transport::driver::dial::{DialError, OutgoingConnection};
+use crate::transport::identity::{SourceMember, field, truncated};
 use bytes::Bytes;
+use ringd_reactor::serve;
 use ringd_rpc::http::http1::client::ResponseEvent;
-use ringd_runtime::reactor::serve;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;

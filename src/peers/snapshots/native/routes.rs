@@ -5,13 +5,13 @@ use super::messages::{
 };
 use super::transfers::NativeSnapshots;
 use crate::limits::transport::{RAFT_RESPONSE_BYTES_MAX, SNAPSHOT_IO_TIMEOUT};
-use crate::peers::snapshots::SnapshotSource;
-use crate::peers::transport::driver::serve::{
+use crate::snapshots::SnapshotSource;
+use crate::transport::driver::serve::{
     admit, check_compatible, finish, header, not_allowed, read_snapshot_message, sender, validate_message,
 };
-use crate::peers::transport::driver::served::{IncomingConnection, ShortHttpResponse};
-use crate::peers::transport::driver::{LocalFuture, RequestHandler, Transport, TransportState};
-use crate::peers::transport::identity::{PAGE_NOT_FOUND, field, parse_id};
+use crate::transport::driver::served::{IncomingConnection, ShortHttpResponse};
+use crate::transport::driver::{LocalFuture, RequestHandler, Transport, TransportState};
+use crate::transport::identity::{PAGE_NOT_FOUND, field, parse_id};
 use raft::eraftpb::Message;
 use ringd_rpc::http::http1::Request;
 use std::io;

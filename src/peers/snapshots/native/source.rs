@@ -6,11 +6,11 @@
 
 use super::messages::{FetchRequest, PageStreamHead};
 use crate::limits::snapshots::RESUME_TIME;
-use crate::peers::snapshots::SnapshotSource;
-use crate::peers::transport::LocalFuture;
+use crate::snapshots::SnapshotSource;
+use crate::transport::LocalFuture;
 use bytes::Bytes;
-use ringd_engine::peer_protocol::messages::StoredCheckpoint;
-use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_log_core::peer_protocol::messages::StoredCheckpoint;
+use ringd_reactor::serve::{self, PageFileReader};
 use ringd_storage::pages::{MergedPageRead, PageStreamExporter, PageStreamStep, ReadFailure};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

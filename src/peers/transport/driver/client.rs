@@ -6,8 +6,8 @@
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_RESPONSE_BYTES_MAX};
-use crate::peers::transport::identity::LocalMemberIdentity;
-use ringd_runtime::reactor::serve::{self, Notify};
+use crate::transport::identity::LocalMemberIdentity;
+use ringd_reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ const PEER_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const PIPELINE_PADDING_BYTES: usize = 4096;
 
 /// An HTTP request to a peer.
-pub(crate) struct PeerRequest<'a> {
+pub struct PeerRequest<'a> {
     /// The peer's URL, without a path.
     pub url: &'a str,
     /// The HTTP method and path of the request line.
@@ -34,7 +34,7 @@ pub(crate) struct PeerRequest<'a> {
 
 /// A peer's HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerResponse {
+pub struct PeerResponse {
     pub status: u16,
     /// The header fields, with names in lower case.
     pub fields: Vec<(String, Vec<u8>)>,
@@ -44,7 +44,7 @@ pub(crate) struct PeerResponse {
 /// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
 #[error("{url}: {cause}")]
-pub(crate) struct PeerRequestError {
+pub struct PeerRequestError {
     url: String,
     cause: RequestFailure,
 }
@@ -59,7 +59,7 @@ enum RequestFailure {
 
 /// Sends HTTP requests to other members from one thread. Clones share the connection pool.
 #[derive(Clone)]
-pub(crate) struct PeerClient {
+pub struct PeerClient {
     shared: Rc<PeerClientState>,
 }
 
@@ -112,7 +112,7 @@ impl Drop for PermitWaitGuard<'_> {
 
 impl PeerClient {
     /// Creates a client for use on the calling thread.
-    pub(crate) fn new(local: LocalMemberIdentity) -> PeerClient {
+    pub fn new(local: LocalMemberIdentity) -> PeerClient {
         let open = Rc::<ConnectionRegistry>::default();
         if let Some(security) = local.security.clone().filter(|security| security.can_revoke()) {
             let close = |open: Rc<ConnectionRegistry>, revocations: &_| open.close_revoked(revocations);
@@ -130,11 +130,7 @@ impl PeerClient {
     }
 
     /// Sends a request. `timeout` includes the wait for a semaphore permit.
-    pub(crate) async fn send(
-        &self,
-        request: &PeerRequest<'_>,
-        timeout: Duration,
-    ) -> Result<PeerResponse, PeerRequestError> {
+    pub async fn send(&self, request: &PeerRequest<'_>, timeout: Duration) -> Result<PeerResponse, PeerRequestError> {
         let sending = async {
             let _permit = self.acquire().await;
             let mut responses = Vec::new();
@@ -153,7 +149,7 @@ impl PeerClient {
 
     /// Pipelines short requests for one URL on one connection, and returns the responses that arrive in time. It takes
     /// no permit, so the caller must bound its concurrency.
-    pub(crate) async fn pipeline(&self, requests: &[PeerRequest<'_>], timeout: Duration) -> Vec<PeerResponse> {
+    pub async fn pipeline(&self, requests: &[PeerRequest<'_>], timeout: Duration) -> Vec<PeerResponse> {
         let mut responses = Vec::new();
         if let Some(Err(error)) = serve::timeout(timeout, self.send_with_retry(requests, &mut responses)).await {
             tracing::debug!(%error, "failed to send requests to a peer");
@@ -162,14 +158,14 @@ impl PeerClient {
     }
 
     /// Closes the connections that have been idle for too long. Called periodically.
-    pub(crate) fn close_idle(&self) {
+    pub fn close_idle(&self) {
         let mut idle = self.shared.idle.borrow_mut();
         let unused = idle.partition_point(|(.., used_at)| used_at.elapsed() >= PEER_CLIENT_IDLE_TIMEOUT);
         idle.drain(..unused);
     }
 
     /// Closes all connections.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.shared.open.close();
     }
 

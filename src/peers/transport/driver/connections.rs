@@ -1,7 +1,7 @@
 //! A registry of open connections, so that they can be closed from outside the tasks that use them.
 
-use ringd_runtime::reactor::serve::{SocketHandle, SocketStream};
-use ringd_runtime::tls::RevokedSerialNumbers;
+use ringd_reactor::serve::{SocketHandle, SocketStream};
+use ringd_tls::RevokedSerialNumbers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr};
@@ -38,7 +38,7 @@ impl OpenConnection {
 
 /// One peer's connections, or incoming connections that are not yet attributed to a peer.
 #[derive(Default)]
-pub(in crate::peers) struct ConnectionRegistry {
+pub(crate) struct ConnectionRegistry {
     /// The open connections, keyed by sequence number so that the oldest comes first.
     open: RefCell<BTreeMap<u64, OpenConnection>>,
     next: Cell<u64>,
@@ -46,7 +46,7 @@ pub(in crate::peers) struct ConnectionRegistry {
 }
 
 /// Unregisters a connection when dropped.
-pub(in crate::peers) struct ConnectionGuard {
+pub(crate) struct ConnectionGuard {
     connections: Rc<ConnectionRegistry>,
     number: u64,
 }

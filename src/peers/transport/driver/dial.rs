@@ -3,21 +3,21 @@
 use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::wait;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_TIMEOUT, RAFT_RESPONSE_BYTES_MAX};
-use crate::peers::transport::identity::{
+use crate::transport::identity::{
     CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMemberIdentity, request_head, truncated,
 };
 use bytes::Bytes;
 use ringd_config::values::{NetAddress, uses_tls};
-use ringd_engine::assembly::presence::proves_removal;
+use ringd_log_core::assembly::presence::proves_removal;
+use ringd_reactor::serve::{self, SocketStream};
 use ringd_rpc::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
-use ringd_runtime::reactor::serve::{self, SocketStream};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Why a request to a peer failed or was rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::peers) enum DialError {
+pub(crate) enum DialError {
     /// The connection could not be established, or broke.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -54,7 +54,7 @@ impl DialError {
 }
 
 /// A connection to a peer, which responds to its requests in order.
-pub(in crate::peers) struct OutgoingConnection {
+pub(crate) struct OutgoingConnection {
     stream: SocketStream,
     responses: ResponseParser,
     authority: String,

@@ -9,18 +9,18 @@
 mod client;
 mod clock;
 mod connections;
-pub(in crate::peers) mod dial;
-pub(in crate::peers) mod peer;
+pub(crate) mod dial;
+pub(crate) mod peer;
 mod picker;
 mod pipeline;
 mod probe;
 mod read;
-pub(in crate::peers) mod serve;
-pub(in crate::peers) mod served;
+pub(crate) mod serve;
+pub(crate) mod served;
 mod wait;
 mod write;
 
-pub(crate) use client::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
+pub use client::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
 pub use served::SnapshotBody;
 
 use self::connections::ConnectionRegistry;
@@ -32,11 +32,11 @@ use super::outbox::{PeerChannelKind, split_append};
 use super::streams::LentStream;
 use super::warnings::PeerWarnings;
 use crate::limits::transport::{LEARNED_MAX, PIPELINE_MESSAGE_BYTES_MAX, URLS_MAX};
-use crate::peers::startup::gate::StartupGate;
+use crate::startup::gate::StartupGate;
 use raft::eraftpb::{Message, MessageType};
 use ringd_config::values::NetAddress;
+use ringd_reactor::serve::{self as core, SocketStream};
 use ringd_rpc::http::http1::{Connection, Request};
-use ringd_runtime::reactor::serve::{self as core, SocketStream};
 use ringd_state_machine::state::features::{FeatureSet, StoredFeature};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,7 @@ pub trait PeerMessageSink {
 }
 
 /// Serves the requests for a group of paths that extend etcd's protocol.
-pub(in crate::peers) trait RequestHandler {
+pub(crate) trait RequestHandler {
     /// Handles a request whose head has been read. Returns the connection if it can be reused.
     fn handle<'a>(
         &'a self,
@@ -94,7 +94,7 @@ pub(in crate::peers) trait RequestHandler {
 }
 
 /// State shared by the transport's tasks.
-pub(in crate::peers) struct TransportState {
+pub(crate) struct TransportState {
     pub local: LocalMemberIdentity,
     pub sink: Rc<dyn PeerMessageSink>,
     pub counters: Arc<TransportMetrics>,
@@ -190,7 +190,7 @@ impl TransportState {
 /// A member's connections to and from its peers. Clones share the same state.
 #[derive(Clone)]
 pub struct Transport {
-    pub(in crate::peers) inner: Rc<TransportState>,
+    pub(crate) inner: Rc<TransportState>,
 }
 
 impl Transport {
@@ -274,7 +274,7 @@ impl Transport {
     }
 
     /// The member or remote with this ID.
-    pub(in crate::peers) fn find(&self, id: u64) -> Option<Rc<Peer>> {
+    pub(crate) fn find(&self, id: u64) -> Option<Rc<Peer>> {
         let learned = || self.inner.remotes.borrow().get(&id).cloned();
         self.inner.member(id).or_else(learned)
     }
@@ -338,13 +338,13 @@ impl Transport {
     }
 
     /// Whether a request's path is one that the transport serves.
-    pub(crate) fn serves(path: &str) -> bool {
+    pub fn serves(path: &str) -> bool {
         serve::is_raft_path(path)
     }
 
     /// Serves one request, whose head has been read. `take_back` gets the connection unless it is closed, because a
     /// proxy may reuse it for any path.
-    pub(crate) fn serve(
+    pub fn serve(
         &self,
         stream: SocketStream,
         connection: Connection,

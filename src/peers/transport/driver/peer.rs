@@ -4,11 +4,11 @@ use super::TransportState;
 use super::connections::ConnectionRegistry;
 use super::dial::DialError;
 use super::picker::UrlPicker;
-use crate::peers::transport::counters::PeerCounters;
-use crate::peers::transport::outbox::{PeerChannelKind, SendQueue};
-use crate::peers::transport::streams::{Direction, LentStream, StreamEnd};
+use crate::transport::counters::PeerCounters;
+use crate::transport::outbox::{PeerChannelKind, SendQueue};
+use crate::transport::streams::{Direction, LentStream, StreamEnd};
 use raft::eraftpb::Message;
-use ringd_runtime::reactor::serve;
+use ringd_reactor::serve;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);
 const UNREACHABLE: &str = "peer is unreachable";
 
 /// The state of one peer, shared by its tasks. They exit when the peer's connections are closed.
-pub(in crate::peers) struct Peer {
+pub(crate) struct Peer {
     pub id: u64,
     pub inner: Rc<TransportState>,
     pub urls: RefCell<UrlPicker>,

@@ -4,7 +4,7 @@ use std::io;
 
 /// Selects a peer URL: keeps one until it fails, then moves to the next.
 #[derive(Debug, Default)]
-pub(in crate::peers) struct UrlPicker {
+pub(crate) struct UrlPicker {
     urls: Vec<String>,
     picked: usize,
 }

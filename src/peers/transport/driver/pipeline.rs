@@ -3,12 +3,12 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PIPELINE_CONNECTIONS, RAFT_RESPONSE_BYTES_MAX};
-use crate::peers::transport::identity::DELTAS_PIPELINE_PATH;
-use crate::peers::transport::outbox::PeerChannelKind;
+use crate::transport::identity::DELTAS_PIPELINE_PATH;
+use crate::transport::outbox::PeerChannelKind;
 use raft::eraftpb::Message;
-use ringd_engine::peer_protocol::wire;
+use ringd_log_core::peer_protocol::wire;
 use ringd_proto::delta::has_delta_entry;
-use ringd_runtime::reactor::serve;
+use ringd_reactor::serve;
 use std::rc::Rc;
 
 /// Starts another worker to POST the peer's queued messages, unless the limit on workers is reached.

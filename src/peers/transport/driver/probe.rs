@@ -4,7 +4,7 @@ use super::clock;
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PROBE_INTERVAL, RAFT_RESPONSE_BYTES_MAX};
-use ringd_runtime::reactor::serve;
+use ringd_reactor::serve;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -85,7 +85,7 @@ async fn probe(peer: &Peer, url: &str, idle: &mut Option<OutgoingConnection>) ->
     }
     let response: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     if response["OK"] != true {
-        let text = crate::peers::transport::identity::truncated(&text);
+        let text = crate::transport::identity::truncated(&text);
         return Err(DialError::Status { status: 200, text });
     }
     Ok(response["Now"].as_str().and_then(clock::parse))

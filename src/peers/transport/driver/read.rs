@@ -3,10 +3,10 @@
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport::CONNECTION_IO_TIMEOUT;
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, PROGRESS_HINTS, Version, field};
-use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::streams::{Direction, StreamEnd, StreamReader};
-use ringd_runtime::reactor::serve;
+use crate::transport::identity::{CLUSTER_ID_MISMATCH, PROGRESS_HINTS, Version, field};
+use crate::transport::outbox::PeerChannelKind;
+use crate::transport::streams::{Direction, StreamEnd, StreamReader};
+use ringd_reactor::serve;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -3,16 +3,16 @@
 use super::wait;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SNAPSHOT_IO_TIMEOUT, SPARE_OUTPUT_BYTES_MAX};
 use bytes::Bytes;
+use ringd_grpc_server::Net;
+use ringd_reactor::serve::SocketStream;
 use ringd_rpc::http::http1::{Connection, Event, Request};
-use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve::SocketStream;
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// An incoming connection and its HTTP/1.1 state.
-pub(in crate::peers) struct IncomingConnection {
+pub(crate) struct IncomingConnection {
     pub stream: SocketStream,
     pub connection: Connection,
     /// The buffer of the previous output, if it is small.
@@ -22,7 +22,7 @@ pub(in crate::peers) struct IncomingConnection {
 }
 
 /// A response with a short body.
-pub(in crate::peers) struct ShortHttpResponse {
+pub(crate) struct ShortHttpResponse {
     pub status: u16,
     pub fields: Vec<(&'static str, String)>,
     pub body: String,

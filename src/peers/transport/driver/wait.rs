@@ -1,6 +1,6 @@
 //! Socket reads and writes with an idle timeout.
 
-use ringd_runtime::reactor::serve::{self, SocketStream};
+use ringd_reactor::serve::{self, SocketStream};
 use std::io;
 use std::time::Duration;
 

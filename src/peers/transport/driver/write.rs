@@ -2,8 +2,8 @@
 
 use super::peer::Peer;
 use super::served::IncomingConnection;
-use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::streams::{Direction, StreamExtensions, StreamWriter};
+use crate::transport::outbox::PeerChannelKind;
+use crate::transport::streams::{Direction, StreamExtensions, StreamWriter};
 use std::rc::Rc;
 
 /// Lends a stream whose response has started, until it breaks or is replaced.

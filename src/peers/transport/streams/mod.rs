@@ -19,11 +19,11 @@ use super::outbox::{PeerChannelKind, split_append};
 use super::warnings::PeerWarnings;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, STREAM_HEARTBEAT, STREAM_READ_BYTES, STREAM_TIMER_SLACK};
 use raft::eraftpb::{Message, MessageType};
-use ringd_engine::peer_protocol::codec::CodecError;
-use ringd_engine::peer_protocol::messages::TransportEvent;
+use ringd_log_core::peer_protocol::codec::CodecError;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
+use ringd_reactor::serve::Completer;
+use ringd_reactor::socket_waits::SocketWait;
 use ringd_rpc::http::http1::client::ClientError;
-use ringd_runtime::reactor::serve::Completer;
-use ringd_runtime::reactor::socket_waits::SocketWait;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::io;
 use std::sync::Arc;
@@ -191,14 +191,14 @@ impl PeerStreams {
     }
 
     /// Whether [`Self::receive`] or [`Self::flush`] can make progress.
-    pub(crate) fn has_work(&self) -> bool {
+    pub fn has_work(&self) -> bool {
         !self.cx.unreachable.is_empty()
             || self.readers.iter().any(|(reader, _)| reader.socket.is_readable())
             || self.writers.iter().any(|(writer, _)| writer.has_work())
     }
 
     /// When [`Self::receive`] and [`Self::flush`] must be called, even if no socket is ready.
-    pub(crate) fn deadline(&self) -> Duration {
+    pub fn deadline(&self) -> Duration {
         self.next_timer
     }
 }

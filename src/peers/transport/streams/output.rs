@@ -5,8 +5,8 @@
 
 use crate::limits::transport::{BUSY_OUTPUT_BYTES_MAX, STREAM_SHARED_BYTES_MIN};
 use bytes::Bytes;
-use ringd_engine::peer_protocol::wire::MessageOutput;
-use ringd_runtime::limits::WRITE_PARTS;
+use ringd_log_core::peer_protocol::wire::MessageOutput;
+use ringd_reactor::limits::WRITE_PARTS;
 use std::io::IoSlice;
 
 /// The space in front of a part for the line with its length.

@@ -2,13 +2,13 @@
 
 use super::{StreamContext, StreamError};
 use crate::limits::transport::CONNECTION_IO_TIMEOUT;
-use crate::peers::transport::outbox::PeerChannelKind;
+use crate::transport::outbox::PeerChannelKind;
 use bytes::Bytes;
-use ringd_engine::peer_protocol::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
-use ringd_engine::peer_protocol::messages::TransportEvent;
-use ringd_engine::peer_protocol::{validate, wire};
+use ringd_log_core::peer_protocol::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
+use ringd_log_core::peer_protocol::messages::TransportEvent;
+use ringd_log_core::peer_protocol::{validate, wire};
+use ringd_reactor::serve::PolledSocket;
 use ringd_rpc::http::http1::client::{ClientError, ResponseEvent, ResponseParser};
-use ringd_runtime::reactor::serve::PolledSocket;
 use std::fmt::Display;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use raft::eraftpb::Entry;
-use ringd_runtime::reactor::serve::{SocketStream, await_completion};
-use ringd_runtime::reactor::socket_waits::SocketWaits;
+use ringd_reactor::serve::{SocketStream, await_completion};
+use ringd_reactor::socket_waits::SocketWaits;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
 use std::pin::pin;

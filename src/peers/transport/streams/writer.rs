@@ -6,15 +6,15 @@ use crate::limits::transport::{
     CONNECTION_IO_TIMEOUT, PROGRESS_HINT_QUEUE_BYTES, SPARE_OUTPUT_BYTES_MAX, STREAM_HEARTBEAT, STREAM_TIMER_SLACK,
     STREAM_WRITE_BYTES,
 };
-use crate::peers::transport::outbox::{PeerChannelKind, SendQueue};
+use crate::transport::outbox::{PeerChannelKind, SendQueue};
 use bytes::BytesMut;
 use raft::eraftpb::Message;
-use ringd_engine::peer_protocol::codec::{
+use ringd_log_core::peer_protocol::codec::{
     MsgAppStreamEncoder, encode_heartbeat, encode_message, encode_progress_hints,
 };
-use ringd_engine::peer_protocol::wire::MessageOutput;
+use ringd_log_core::peer_protocol::wire::MessageOutput;
 use ringd_proto::delta::has_delta_entry;
-use ringd_runtime::reactor::serve::PolledSocket;
+use ringd_reactor::serve::PolledSocket;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::time::Duration;
 

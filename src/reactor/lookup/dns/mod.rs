@@ -4,7 +4,7 @@
 //! Responses are untrusted input, read within bounds.
 
 use crate::limits::client::{DNS_JUMPS_MAX, DNS_MESSAGE_BYTES_MAX};
-use crate::reactor::socket::connect_any;
+use crate::socket::connect_any;
 use ringd_config::urls::literal_address;
 use socket2::Socket;
 use std::io::{self, Read, Write};

@@ -6,9 +6,9 @@
 //! descriptor may then be reused, so the state of a descriptor names its socket.
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
+use crate::Doorbell;
 use crate::limits::EPOLL_UNWANTED_REPORTS_MAX;
-use crate::reactor::Doorbell;
-use crate::reactor::readers::{CompletedFileRead, FileReaderThreadPool};
+use crate::readers::{CompletedFileRead, FileReaderThreadPool};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::rc::{Rc, Weak};
@@ -23,7 +23,7 @@ const DOORBELL: u64 = u64::MAX;
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 /// An event loop's epoll instance and file reader threads.
-pub(in crate::reactor::serve) struct Epoll {
+pub(in crate::serve) struct Epoll {
     set: OwnedFd,
     /// The buffer for `epoll_wait`.
     events: Vec<libc::epoll_event>,

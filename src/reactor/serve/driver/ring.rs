@@ -3,7 +3,7 @@
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::limits::SERVE_RING_ENTRIES;
-use crate::reactor::{Doorbell, ring};
+use crate::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -15,7 +15,7 @@ const IGNORED: u64 = u64::MAX;
 const DOORBELL: u64 = 1 << 62;
 
 /// The io_uring ring of a serve core.
-pub(in crate::reactor::serve) struct Ring {
+pub(in crate::serve) struct Ring {
     ring: IoUring,
     doorbells: Vec<PolledWakeupEventFd>,
     /// A wakeup from another thread has arrived since the sleep was announced. Entering the kernel to drain a full

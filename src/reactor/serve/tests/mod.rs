@@ -1,14 +1,15 @@
 //! The serve reactor with real threads, sockets on loopback and files.
 
 use super::*;
-use crate::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
-use crate::reactor::mailbox::mailbox;
-use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
-use crate::reactor::start::IoDriverKind;
-use crate::reactor::test_support::has_io_uring;
-use crate::reactor::{Doorbell, roles::CpuSet};
-use ringd_base::io::buffer::ALIGNMENT;
+use crate::Doorbell;
+use crate::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
+use crate::mailbox::mailbox;
+use crate::roles::CpuSet;
+use crate::socket::{ListenAddress, ListenOptions, ListenSocket};
+use crate::start::IoDriverKind;
+use crate::test_support::has_io_uring;
 use ringd_config::values::NetAddress;
+use ringd_disk::buffer::ALIGNMENT;
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -392,7 +393,7 @@ fn echo_cores(
     let (mut cores, mut targets, mut counts) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..count {
         let doorbell = Doorbell::new("serve").unwrap();
-        let (pass, passed) = mpsc::channel::<crate::reactor::accept::AcceptedReceiver>();
+        let (pass, passed) = mpsc::channel::<crate::accept::AcceptedReceiver>();
         let (count, counted) = mpsc::channel();
         let core_doorbell = doorbell.clone();
         let core = start_core(options(driver, &format!("echo-{number}")), move || async move {

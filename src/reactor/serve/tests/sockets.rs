@@ -1,7 +1,7 @@
 //! Socket readiness: several waiters on one socket, thousands of sockets, and descriptor reuse.
 
 use super::*;
-use crate::reactor::start;
+use crate::start;
 
 fn pair() -> (SocketStream, UnixStream) {
     let (socket, peer) = UnixStream::pair().unwrap();

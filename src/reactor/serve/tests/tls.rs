@@ -1,8 +1,8 @@
 //! TLS between two streams on one thread.
 
 use super::*;
-use crate::tls::{Acceptor, TlsContext};
 use ringd_config::{Config, parse};
+use ringd_tls::{Acceptor, TlsContext};
 
 /// A self-signed certificate, which peers accept without verification.
 fn security() -> (tempfile::TempDir, Arc<TlsContext>) {

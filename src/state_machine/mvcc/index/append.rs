@@ -22,7 +22,7 @@ pub(crate) struct AppendOnlyBlock {
     bytes: Box<[UnsafeCell<u8>]>,
     length: AtomicUsize,
     #[cfg(not(loom))]
-    _tallied: ringd_base::tally::Tallied,
+    _tallied: ringd_memory::tally::Tallied,
 }
 
 // SAFETY: bytes at or above `length` are touched by the one `AppendOnlyBlockWriter` alone (it can't be cloned); bytes
@@ -68,7 +68,7 @@ impl AppendOnlyBlockWriter {
                 bytes: zeroed(capacity),
                 length: AtomicUsize::new(0),
                 #[cfg(not(loom))]
-                _tallied: ringd_base::tally::EVENT_BLOCKS.count(capacity),
+                _tallied: ringd_memory::tally::EVENT_BLOCKS.count(capacity),
             }),
         }
     }

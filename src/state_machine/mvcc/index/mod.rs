@@ -92,7 +92,7 @@ pub use handles::{IndexWriter, PinnedIndex, SharedKeyIndex};
 pub use meta::{IndexPutResult, KeyVersionMetadata, NEWEST};
 pub use reader::KeyIndexReader;
 pub use restore::IndexRebuildBatch;
-use ringd_base::io::corruption::REMEDY;
+use ringd_storage::remedy::REMEDY;
 pub(crate) use shared_key::SharedKey;
 pub use tree::KeyIndexTree;
 

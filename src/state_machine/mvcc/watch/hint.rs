@@ -5,7 +5,7 @@
 //! revision probe), or from a transaction that failed on a key with that prefix.
 
 use crate::limits::{PROGRESS_HINT_KEY_BYTES, PROGRESS_HINT_PARENTS};
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 
 /// Says that a client may be waiting for its watch of a prefix to reach a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,9 +6,9 @@
 
 use crate::limits::WATCH_SHARED_BYTES_MIN;
 use bytes::{BufMut, Bytes, BytesMut};
-use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::etcdserverpb::ResponseHeader;
 use ringd_proto::wire::EncodedResponseHeader;
+use ringd_wire_format::varint::{put_varint, varint_length};
 use std::ops::Range;
 
 /// A watch response that references a shared event buffer keeps at most this many times its own length alive.

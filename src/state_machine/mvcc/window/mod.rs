@@ -21,9 +21,9 @@ use crate::limits::{
 };
 use block::{EventBlockWriter, WindowBlock};
 use bytes::Bytes;
-use ringd_base::varint::take_varint;
 use ringd_storage::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
+use ringd_wire_format::varint::take_varint;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

@@ -17,12 +17,12 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::removed::{RemovedRecords, RemovedRecordsCursor};
 use crate::mvcc::revision::Revision;
 use crate::state::members::parse_version;
-use ringd_base::io::corruption::REMEDY;
 use ringd_storage::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
 use ringd_storage::pages::{
     BorrowedKeyVersion, KeyVersionHeader, KeyVersionScan, MetadataTreeScan, PageAddress, PageCache, ReadFailure,
     RecordId, Root, StateMachineMetadata, TreeId, TreeScanProgress,
 };
+use ringd_storage::remedy::REMEDY;
 use std::ops::ControlFlow;
 
 #[derive(Debug, thiserror::Error)]

@@ -2,9 +2,9 @@
 
 use super::{EtcdDbImportProgress, EtcdDbImporter, Row, names};
 use crate::state::SKIP_SECRETS;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, OpenMode, Operation};
-use ringd_base::io::memory::MemoryDisk;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, OpenMode, Operation};
+use ringd_disk::memory::MemoryDisk;
 use ringd_storage::pages::{Options, PageStore};
 use std::path::Path;
 

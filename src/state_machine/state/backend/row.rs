@@ -6,9 +6,9 @@ use crate::mvcc::revision::Revision;
 use crate::state::lease;
 use crate::state::members::{DowngradeInfo, Member, json, parse_version};
 use prost::Message;
-use ringd_base::bounded;
 use ringd_proto::etcdserverpb::AlarmMember;
 use ringd_proto::{authpb, leasepb};
+use ringd_wire_format::bounded;
 use serde::{Deserialize, Serialize};
 
 /// raft's `ConfState` in etcd's JSON format, which the page store's commits also use.

@@ -1,7 +1,7 @@
 //! Guarded puts and their delta entries, for the tests of this crate and of the log core.
 
 use super::*;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 use ringd_proto::depth;
 use ringd_proto::etcdserverpb::{PutRequest, RangeRequest, RequestHeader};
 

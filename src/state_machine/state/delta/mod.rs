@@ -32,9 +32,7 @@ use crate::mvcc::revision::Revision;
 use crate::state::State;
 use crate::state::entry::decode_entry;
 use bytes::{Bytes, BytesMut};
-use ringd_base::io::crc::crc32c;
-use ringd_base::protobuf::take_bytes;
-use ringd_base::varint::put_varint;
+use ringd_disk::crc::crc32c;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd_proto::etcdserverpb::request_op::Request;
@@ -44,6 +42,8 @@ use ringd_storage::limits::pages::DECODE_PREFETCH_LINES;
 use ringd_storage::pages::looks_random;
 use ringd_storage::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
 use ringd_storage::pages::prefetch::prefetch_bytes;
+use ringd_wire_format::protobuf::take_bytes;
+use ringd_wire_format::varint::put_varint;
 use std::ops::Range;
 
 /// The position of a guarded put's key and value in its encoding.

@@ -5,7 +5,7 @@ use super::*;
 use crate::state::prefetch::likely_key;
 use proptest::prelude::*;
 use prost::Message;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 use ringd_proto::delta::{expanded_length, is_delta};
 
 const KEY: &str = "/registry/pods/default/web";

@@ -6,8 +6,8 @@ use super::{Lease, Lessor};
 use crate::mvcc::index::{KeyIndexTree, NEWEST};
 use crate::state::read::for_each;
 use prost::Message;
-use ringd_base::bounded;
 use ringd_proto::leasepb;
+use ringd_wire_format::bounded;
 use std::ops::ControlFlow;
 
 /// Decodes and validates a stored lease.

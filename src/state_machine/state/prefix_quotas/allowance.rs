@@ -5,7 +5,7 @@
 //! module: a change to what it recognises needs a new cluster feature.
 
 use crate::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTA_KEY_GROWTH_BYTES_MAX};
-use ringd_base::protobuf::{Value, take_field};
+use ringd_wire_format::protobuf::{Value, take_field};
 
 /// The largest growth of an encrypted value that is taken for Kubernetes' deletion mark. With a finalizer, the mark has
 /// up to 115 bytes.

@@ -25,8 +25,8 @@ use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTA_
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use index::PatternIndex;
+use ringd_keys::printable;
 use ringd_proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, LeaseCheckpointRequest};
-use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::Quota;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 use super::{PrefixQuotas, TrackedQuota, Usage};
 use crate::limits::quotas::QUOTA_PREFIX_BYTES_MAX;
 use bytes::Bytes;
-use ringd_proto::keys::truncated;
+use ringd_keys::truncated;
 use ringd_proto::ringdpb::{QuotaPrefixUsage, QuotaStatus};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

@@ -12,9 +12,9 @@ use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::state::backend::names::{QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
 use prost::Message;
-use ringd_base::bounded;
 use ringd_proto::etcdserverpb::StoredQuotas;
 use ringd_proto::ringdpb::Quota;
+use ringd_wire_format::bounded;
 
 /// Decodes and validates the value of [`QUOTAS`].
 pub(crate) fn decode_quotas(value: &[u8]) -> Result<Vec<Quota>, &'static str> {

@@ -8,8 +8,8 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::lease::MAX_TTL_S;
 use bytes::Bytes;
-use ringd_base::protobuf::Value;
 use ringd_proto::ringdpb::ReplicatedLease;
+use ringd_wire_format::protobuf::Value;
 
 // Field numbers of `ReplicatedChanges`.
 pub(crate) const RECORDS: u32 = 1;
@@ -149,8 +149,8 @@ mod tests {
     use prost::Message;
     use rand::prelude::*;
     use rand_chacha::ChaCha8Rng;
-    use ringd_base::varint::put_varint;
     use ringd_proto::ringdpb::{ReplicatedChanges, ReplicatedRecord};
+    use ringd_wire_format::varint::put_varint;
 
     /// Fields of any wire type, mostly with the numbers that the messages of a batch use.
     fn random_message(random: &mut ChaCha8Rng, depth: u32) -> Vec<u8> {

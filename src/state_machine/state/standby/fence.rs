@@ -7,7 +7,7 @@ use crate::limits::standby::{STANDBY_PREFIX_BYTES_MAX, STANDBY_PREFIXES_MAX};
 use crate::state::lease::Lessor;
 use crate::state_table::Operation;
 use bytes::Bytes;
-use ringd_base::injected_bug::is_injected;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op::Request};
 use ringd_proto::interval::RangeEnd;
 

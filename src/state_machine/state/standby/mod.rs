@@ -40,7 +40,7 @@ use crate::mvcc::freshness::Freshness;
 use crate::mvcc::record::KeyValueView;
 use crate::state_table::ClusterRole;
 use bytes::Bytes;
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::crc::crc32c_append;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
 use ringd_proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use super::*;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, OpenMode, Operation};
-use ringd_base::io::memory::MemoryDisk;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, OpenMode, Operation};
+use ringd_disk::memory::MemoryDisk;
 use std::path::Path;
 
 fn bytes(lengths: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {

@@ -13,7 +13,7 @@ use crate::pages::prefetch::prefetch_bytes;
 use crate::pages::record::KeyVersionToStore;
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
-use ringd_base::io::crc::crc32c;
+use ringd_disk::crc::crc32c;
 use std::sync::Arc;
 
 /// A group of sibling keys drops its compression dictionary after this many consecutive values compress poorly.

@@ -6,8 +6,8 @@ use crate::limits::pages::{COMPRESS_BATCH_VALUES, UNCOMPRESSED_VALUE_MAX_BYTES};
 use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
-use ringd_base::io::crc::crc32c;
-use ringd_base::tally::{COMPRESSION, Tallied};
+use ringd_disk::crc::crc32c;
+use ringd_memory::tally::{COMPRESSION, Tallied};
 use std::collections::VecDeque;
 
 /// Compression of the next checkpoint's values, to be run on any thread. It holds the store's only encoder, so its

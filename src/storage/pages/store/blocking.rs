@@ -4,7 +4,7 @@ use crate::pages::failure::{CheckpointAbortReason, DefragmentationError, FatalSt
 use crate::pages::store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 use crate::pages::store::defragment::DefragmentationProgress;
 use crate::pages::store::{PageStore, StoreActivity};
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 
 impl PageStore {
     /// Finishes the space management that follows a checkpoint, so that the next one can begin.

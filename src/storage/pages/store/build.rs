@@ -8,7 +8,7 @@ use crate::pages::cache::{CacheUsage, PageCache};
 use crate::pages::failure::FatalStoreError;
 use crate::pages::store::checkpoint::{Checkpoint, RewriteStep};
 use crate::pages::store::{PageStore, StoreActivity};
-use ringd_base::io::disk::DiskCompletion;
+use ringd_disk::disk::DiskCompletion;
 
 /// The bytes of pages after which the thread that builds a checkpoint's pages returns the checkpoint to the store.
 const BUILD_JOB_BYTES: usize = IN_FLIGHT_BYTES / 2;

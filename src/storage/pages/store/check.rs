@@ -19,9 +19,9 @@ use crate::pages::page_bytes::VerifiedPageBytes;
 use crate::pages::record::{not_a_record, parse};
 use crate::pages::runs::PageRangeSet;
 use crate::pages::store::{PageStore, read_outcome};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::crc::crc32c;
-use ringd_base::io::disk::{Disk, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::crc::crc32c;
+use ringd_disk::disk::{Disk, Operation};
 use std::collections::BTreeMap;
 
 /// The counts from an integrity check of the page file.

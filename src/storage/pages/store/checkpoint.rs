@@ -35,8 +35,8 @@ use crate::pages::record::RecordId;
 use crate::pages::rewrite::{BTreeRewriter, TreeRewriteInterruption};
 use crate::pages::root::{Root, StateMachineMetadata, TreeRef};
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity, read_outcome};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use std::collections::BTreeMap;
 
 /// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.

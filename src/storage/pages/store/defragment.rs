@@ -29,7 +29,7 @@ use crate::pages::record::RecordId;
 use crate::pages::store::checkpoint::CheckpointInput;
 use crate::pages::store::erase::Erasure;
 use crate::pages::store::{PageStore, StoreActivity};
-use ringd_base::io::disk::DiskError;
+use ringd_disk::disk::DiskError;
 use std::sync::Arc;
 
 /// A step of a defragmentation rewrites this part (1/N) of the pages in use. A defragmentation borrows disk space for

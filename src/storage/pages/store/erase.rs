@@ -6,8 +6,8 @@
 use crate::limits::pages::PAGE_BYTES;
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
-use ringd_base::io::buffer::{AlignedBuffer, is_zero};
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use ringd_disk::buffer::{AlignedBuffer, is_zero};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::ops::Range;
 
 /// Free pages that a defragmentation reads at once to erase them.

@@ -43,7 +43,7 @@ use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 

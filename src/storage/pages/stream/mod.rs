@@ -27,7 +27,7 @@ pub use verifier::{InvalidPageStream, PageStreamVerifier, StreamDefect, Verified
 
 use super::page::FIRST_DATA_PAGE;
 use crate::limits::pages::PAGE_BYTES;
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::crc::crc32c_append;
 use serde::{Deserialize, Serialize};
 
 /// The generation of every page in a stream: the first commit of the new file.

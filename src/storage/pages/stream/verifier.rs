@@ -15,8 +15,8 @@ use crate::pages::record::parse;
 use crate::pages::root::{StateMachineMetadata, TreeRef};
 use crate::pages::store::PageStore;
 use bytes::Bytes;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::crc::crc32c_append;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::crc::crc32c_append;
 use std::collections::{BTreeMap, VecDeque};
 
 const CHILDREN_MAX: usize = CAPACITY / NODE_REF_BYTES;

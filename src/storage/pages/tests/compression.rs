@@ -5,7 +5,7 @@ use super::*;
 use crate::limits::pages::{CLASSES_MAX, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
-use ringd_base::io::faulty::FaultyDisk;
+use ringd_disk::faulty::FaultyDisk;
 use std::ops::Range;
 
 fn compressing() -> Options {

@@ -6,8 +6,8 @@ use super::*;
 use crate::limits::pages::{CATCH_UP_WRITING_BYTES, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use ringd_base::io::disk::DiskCompletion;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::disk::DiskCompletion;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 
 fn created(seed: u64) -> (FaultyDisk, PageStore) {
     let mut disk = FaultyDisk::new(seed);
@@ -538,10 +538,10 @@ fn full_flag_clears_once_the_disk_has_space() {
 struct BarrierIgnoringDisk<'a>(&'a mut FaultyDisk, Vec<DiskCompletion>);
 
 impl Disk for BarrierIgnoringDisk<'_> {
-    fn submit(&mut self, token: u64, operation: ringd_base::io::disk::Operation) {
+    fn submit(&mut self, token: u64, operation: ringd_disk::disk::Operation) {
         match operation {
-            ringd_base::io::disk::Operation::Sync { .. } => {
-                let result = Ok(ringd_base::io::disk::DiskOpOutcome::Done);
+            ringd_disk::disk::Operation::Sync { .. } => {
+                let result = Ok(ringd_disk::disk::DiskOpOutcome::Done);
                 self.1.push(DiskCompletion { token, result });
             }
             other => self.0.submit(token, other),

@@ -9,8 +9,8 @@ use crate::pages::store::defragment::DEFRAGMENT_READER_WAIT_MS;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
-use ringd_base::io::buffer::is_zero;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::buffer::is_zero;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use std::collections::BTreeSet;
 
 const MIB: u64 = 1 << 20;

@@ -3,7 +3,7 @@
 use super::compression::noise;
 use super::*;
 use crate::limits::pages::{DELETE_READS, PAGE_BYTES};
-use ringd_base::io::disk::{DiskCompletion, Operation};
+use ringd_disk::disk::{DiskCompletion, Operation};
 use std::ops::Range;
 
 const POD_INTERVAL: i64 = 10;

@@ -15,8 +15,8 @@ mod threads;
 
 use super::*;
 use bytes::Bytes;
-use ringd_base::io::disk::Disk;
-use ringd_base::io::memory::MemoryDisk;
+use ringd_disk::disk::Disk;
+use ringd_disk::memory::MemoryDisk;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -6,8 +6,8 @@ use crate::limits::pages::PAGE_BYTES;
 use proptest::prelude::{ProptestConfig, any, prop, prop_assert, proptest};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{OpenMode, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{OpenMode, Operation};
 
 const START: PageStreamPosition = PageStreamPosition { pages: 0, digest: 0 };
 

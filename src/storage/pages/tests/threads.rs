@@ -1,7 +1,7 @@
 //! Readers on other threads while checkpoints reuse pages: the commit that a reader holds never changes.
 
 use super::*;
-use ringd_base::io::disk::{DiskCompletion, Operation};
+use ringd_disk::disk::{DiskCompletion, Operation};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -28,12 +28,7 @@ impl Disk for SharedDisk {
 
 /// Reads a commit and returns the test round that wrote it. Each round replaces all records and puts its number in
 /// them.
-fn read_round(
-    disk: &mut SharedDisk,
-    store_file: ringd_base::io::disk::FileId,
-    root: &Root,
-    cache: &mut PageCache,
-) -> u64 {
+fn read_round(disk: &mut SharedDisk, store_file: ringd_disk::disk::FileId, root: &Root, cache: &mut PageCache) -> u64 {
     let mut scan = KeyVersionScan::new(RecordId::ZERO);
     let mut rounds = std::collections::BTreeSet::new();
     let mut count = 0;

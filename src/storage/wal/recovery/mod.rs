@@ -44,9 +44,9 @@ use crate::limits::WAL_PIECE_BYTES;
 use bytes::Bytes;
 use reader::Segment;
 use repair::{TailRepair, rewrite_tail, torn_tail};
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, FileId, OpenMode, Operation};
-use ringd_base::protobuf::ProtobufError;
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, FileId, OpenMode, Operation};
+use ringd_wire_format::protobuf::ProtobufError;
 use std::path::{Path, PathBuf};
 
 /// The contents of a recovered WAL.

@@ -8,8 +8,8 @@ use crate::limits::{WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use crate::wal::record::RecordKind;
 use crate::wal::segment::{FramePosition, SegmentByteChunk, SegmentName, SegmentScanResult, SegmentScanner};
 use crate::wal::{Error, Options};
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
-use ringd_base::io::disk::{Disk, FileId, OpenMode};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
+use ringd_disk::disk::{Disk, FileId, OpenMode};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

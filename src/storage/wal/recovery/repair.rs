@@ -14,15 +14,15 @@
 //! * With padded batches, a block that holds acknowledged bytes must not be overwritten, so the segment is replaced by
 //!   a copy. This step is skipped if the disk has no space for another segment.
 
+use crate::limits::WAL_SLOW_BATCH_BYTES_MAX;
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::capacity::ENTRY_OVERHEAD;
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
 use crate::wal::segment::{SegmentByteChunk, SegmentScanResult};
 use crate::wal::{Error, Options};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::disk::{Disk, FileId, OpenMode, Operation};
-use ringd_base::limits::WAL_SLOW_BATCH_BYTES_MAX;
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::disk::{Disk, FileId, OpenMode, Operation};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

@@ -13,8 +13,8 @@ use crate::wal::frame::{BatchMarkerSecret, FrameWriter};
 use crate::wal::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::wal::segment::{SegmentName, write_head};
 use crate::wal::{Error, Options, StoredTerm};
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, OpenMode, Operation};
 use std::path::Path;
 
 /// Appended to the name of a corrupt file that is kept for the operator.

@@ -197,7 +197,7 @@ impl CrashTestRun {
                 // Crash during recovery too.
                 disk.set_delay_us(1..10);
                 let mut again = disk.clone();
-                again.add_fault(ringd_base::io::faulty::DiskFaultRule {
+                again.add_fault(ringd_disk::faulty::DiskFaultRule {
                     operation: "",
                     path: String::new(),
                     skip: self.random.below(40),

@@ -4,9 +4,9 @@ use super::*;
 use crate::wal::frame::{BatchMarkerSecret, FRAME_HEADER, FrameWriter};
 use crate::wal::record::RecordKind;
 use crate::wal::segment::{SegmentName, write_head};
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{OpenMode, Operation};
-use ringd_base::io::faulty::DiskFaultRule;
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{OpenMode, Operation};
+use ringd_disk::faulty::DiskFaultRule;
 
 /// Fails a recovery at the segment sync after `skip` successful ones. Only the process dies, so the dropped bytes stay
 /// readable in the page cache.

@@ -4,7 +4,7 @@ use super::*;
 use crate::wal::record::{ConfState, Snapshot};
 use crate::wal::segment::SegmentName;
 use proptest::prelude::*;
-use ringd_base::io::disk::Operation;
+use ringd_disk::disk::Operation;
 
 /// The first 0x40 bytes of a WAL written by etcd 3.7.1 for member abc of cluster def.
 const ETCD_HEAD: [u8; 0x40] = [
@@ -100,7 +100,7 @@ fn creating_is_atomic_with_and_without_the_directory() {
                     .unwrap();
                 disk.call(Operation::SyncDirectory { path: "/".into() }).unwrap();
             }
-            let fault = ringd_base::io::faulty::DiskFaultRule {
+            let fault = ringd_disk::faulty::DiskFaultRule {
                 operation: "",
                 path: String::new(),
                 skip,
@@ -428,7 +428,7 @@ fn truncated_last_segment_is_refused_at_any_length() {
         for length in (512..SEGMENT).step_by(512) {
             let mut disk = harness.disk.clone();
             let (file, _) = disk
-                .open(&harness.segment_path(0), ringd_base::io::disk::OpenMode::Existing)
+                .open(&harness.segment_path(0), ringd_disk::disk::OpenMode::Existing)
                 .unwrap();
             disk.call(Operation::Truncate { file, length }).unwrap();
             let recovered = recover(&mut disk, Path::new(DIRECTORY), options.clone(), 0, 0);

@@ -16,9 +16,9 @@ use super::{
     recover,
 };
 use bytes::Bytes;
-use ringd_base::io::disk::{Disk, DiskCompletion};
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::disk::{Disk, DiskCompletion};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_disk::medium::SeededRng;
 use std::path::Path;
 use std::time::Duration;
 

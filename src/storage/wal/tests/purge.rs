@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wal::housekeeping::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
-use ringd_base::io::faulty::DiskFaultRule;
+use ringd_disk::faulty::DiskFaultRule;
 
 const STEPS: u64 = 4;
 const ENTRY_BYTES: usize = 1 << 20;

@@ -4,9 +4,9 @@ use super::*;
 use crate::wal::frame::BatchMarkerSecret;
 use crate::wal::record::Metadata;
 use crate::wal::segment::{SegmentName, write_head};
-use ringd_base::io::disk::Operation;
-use ringd_base::io::faulty::{CompletedDiskOp, DiskFaultRule};
-use ringd_base::io::volume::SparseFileContents;
+use ringd_disk::disk::Operation;
+use ringd_disk::faulty::{CompletedDiskOp, DiskFaultRule};
+use ringd_disk::volume::SparseFileContents;
 
 /// Writes three WAL batches of one entry each. Returns the offset where each begins, and where the last ends.
 fn three_batches(length: usize) -> (WalWriterFixture, [u64; 4]) {
@@ -399,7 +399,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
             first_index: 4,
         };
         let path = Path::new(DIRECTORY).join(name.file_name());
-        let mode = ringd_base::io::disk::OpenMode::CreateNew;
+        let mode = ringd_disk::disk::OpenMode::CreateNew;
         let (file, _) = harness.disk.open(&path, mode).unwrap();
         harness.disk.call(Operation::Truncate { file, length }).unwrap();
         if length == 0 {
@@ -412,7 +412,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
         assert!(
             harness
                 .disk
-                .open(&path, ringd_base::io::disk::OpenMode::Existing)
+                .open(&path, ringd_disk::disk::OpenMode::Existing)
                 .unwrap_err()
                 .is_not_found()
         );
@@ -575,7 +575,7 @@ fn temporary_files_are_removed_at_recovery() {
 #[test]
 fn batches_ignore_the_batch_buffers_contents_and_may_exceed_it() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
-    let mut buffer = ringd_base::io::buffer::AlignedBuffer::zeroed(SEGMENT as usize / 2);
+    let mut buffer = ringd_disk::buffer::AlignedBuffer::zeroed(SEGMENT as usize / 2);
     buffer.fill(0xff);
     harness.writer.set_batch_buffer(buffer);
     let lengths = [100, 3 << 20, 5000, 1, SEGMENT as usize, 100];

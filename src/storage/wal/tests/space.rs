@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wal::segment::SegmentName;
-use ringd_base::io::faulty::{CompletedDiskOp, DiskFaultRule};
+use ringd_disk::faulty::{CompletedDiskOp, DiskFaultRule};
 
 /// A WAL that keeps `max_wals` segments.
 fn keeping(max_wals: usize) -> WalWriterFixture {

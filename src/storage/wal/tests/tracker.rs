@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::wal::{IncompleteWalError, NewestSegmentFile, StoredTerm};
-use ringd_base::io::disk::Operation;
-use ringd_base::io::faulty::DiskFaultRule;
+use ringd_disk::disk::Operation;
+use ringd_disk::faulty::DiskFaultRule;
 
 const SNAP: &str = "/snap";
 

@@ -1,10 +1,10 @@
 //! Decides whether the next batch goes into the active segment, into an extension of its capacity, or into the next.
 
 use super::{WalWriterIoState, Writer};
+use crate::limits::{WAL_SLOW_BATCH_BYTES_MAX, WAL_SLOW_BATCH_BYTES_MIN};
 use crate::wal::Error;
 use crate::wal::capacity::ENTRY_OVERHEAD;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
-use ringd_base::limits::{WAL_SLOW_BATCH_BYTES_MAX, WAL_SLOW_BATCH_BYTES_MIN};
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::time::Duration;
 
 /// After a batch that took this long, a full segment is extended, because a rotation takes three syncs.

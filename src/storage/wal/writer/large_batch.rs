@@ -6,8 +6,8 @@ use super::{WalWriterIoState, Writer};
 use crate::limits::WAL_BATCH_BYTES_MAX;
 use crate::wal::Error;
 use crate::wal::preallocate::{WAL_SPACE_RETRY, tolerate_unsupported};
-use ringd_base::io::buffer::ALIGNMENT;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use ringd_disk::buffer::ALIGNMENT;
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::time::Duration;
 
 /// The most by which a lengthened segment exceeds its batch.

@@ -3,8 +3,8 @@
 use super::{SegmentRotationStep, WalWriterIoState, Writer};
 use crate::wal::frame::BatchMarkerSecret;
 use crate::wal::segment::{ActiveSegment, SegmentName, write_head};
-use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
-use ringd_base::io::disk::{Disk, Operation};
+use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_disk::disk::{Disk, Operation};
 use std::path::PathBuf;
 
 impl Writer {

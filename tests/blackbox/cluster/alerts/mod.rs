@@ -6,7 +6,7 @@ mod rules;
 
 use std::time::Duration;
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 

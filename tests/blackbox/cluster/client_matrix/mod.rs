@@ -10,7 +10,7 @@ mod grey;
 mod run;
 mod scenarios;
 
-use ringd::state_table::MemberState::{self, *};
+use ringd_state_machine::state_table::MemberState::{self, *};
 
 use control::{Control, Harms};
 use run::Run;

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use super::clients::{CLIENTS, Clients, LEASE_TTL, Session};
 use super::control::{Control, Harms, describe, harms};

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use ringd_sim::linearizability::{History, Response, Row};
 use ringd_sim::model::{Op, ReferenceKvStore};
 use tokio::task::JoinHandle;
@@ -325,7 +325,7 @@ impl ResumingWatcher {
         Ok(())
     }
 
-    fn take(&mut self, event: ringd::proto::mvccpb::Event) {
+    fn take(&mut self, event: ringd_proto::mvccpb::Event) {
         let row = event.kv.expect("a row");
         let key = text(&row.key);
         assert_eq!(

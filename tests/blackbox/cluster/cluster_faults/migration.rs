@@ -3,7 +3,8 @@
 
 use std::{fs, path::Path, rc::Rc, thread, time::Duration};
 
-use ringd::{limits::VERSION_MONITOR_INTERVAL, proto::etcdserverpb as pb};
+use ringd_api::limits::VERSION_MONITOR_INTERVAL;
+use ringd_proto::etcdserverpb as pb;
 use tokio::{
     task::{LocalSet, spawn_local},
     time::{Instant, sleep},

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use tokio::{
     task::LocalSet,
     time::{Instant, sleep},

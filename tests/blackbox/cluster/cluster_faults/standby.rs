@@ -4,7 +4,7 @@ use tokio::task::LocalSet;
 
 use super::workload::ClusterWithClients;
 use crate::autopilot::{add_member, roles, start};
-use ringd::proto::ringdpb::member_role::Role;
+use ringd_proto::ringdpb::member_role::Role;
 use support::{block_on, cluster::Cluster, server::Program, wait};
 
 const STANDBY: usize = 3;

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use ringd_sim::model::Op;
 use tokio::{
     task::{JoinHandle, JoinSet, spawn_local},

@@ -2,8 +2,9 @@
 //! to the next member after an error.
 
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, response_op::Response};
-use ringd::proto::mvccpb::KeyValue;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::response_op::Response;
+use ringd_proto::mvccpb::KeyValue;
 use rustls::ClientConfig;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};

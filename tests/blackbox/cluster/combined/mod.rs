@@ -9,9 +9,9 @@ mod upgrade;
 
 use crate::repair::random::{await_clean_pass, corrupt};
 use load::{Load, StoredObject};
-use ringd::io::medium::SeededRng;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::{etcdserverpb as pb, ringdpb};
+use ringd_disk::medium::SeededRng;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::{etcdserverpb as pb, ringdpb};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};

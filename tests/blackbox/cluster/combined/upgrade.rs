@@ -2,7 +2,7 @@
 //! release's ringd.
 
 use super::{CombinedCluster, Load, load, run_under_load};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use rustls::ClientConfig;
 use std::path::Path;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, start};
 use crate::corruption::diverge_with;
 use crate::versions::replace;
 use futures::future::join_all;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::time::Duration;
 use std::{fs, thread};
 use support::cluster::LOOSE;

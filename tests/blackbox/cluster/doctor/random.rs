@@ -8,10 +8,10 @@
 use super::certificates::PeerPki;
 use super::harness::{ETCD, RINGD, Ringctl};
 use super::topology::restart_empty_and_alone;
-use ringd::io::medium::SeededRng;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::ringdpb::standby_change_request::Action;
-use ringd::proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
+use ringd_disk::medium::SeededRng;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::ringdpb::standby_change_request::Action;
+use ringd_proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
 use std::fs;
 use std::time::Duration;
 use support::certificates::CertificateAuthority;

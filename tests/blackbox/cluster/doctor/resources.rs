@@ -1,9 +1,9 @@
 //! What is about to run out, and what etcd does not show.
 
 use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, STRICT, start};
-use ringd::io::file_system::FileSystem;
-use ringd::reactor::disk::OsFileSystem;
-use ringd_runtime::limits::DESCRIPTORS_RESERVED;
+use ringd_disk::file_system::FileSystem;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_reactor::limits::DESCRIPTORS_RESERVED;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! `status`, and the findings about members and the quorum.
 
 use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, start};
-use ringd::proto::ringdpb::standby_change_request::Action;
-use ringd::proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
+use ringd_proto::ringdpb::standby_change_request::Action;
+use ringd_proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
 use std::io::Write;
 use support::cli::CliProgram;
 use support::cluster::{Cluster, STEADY};

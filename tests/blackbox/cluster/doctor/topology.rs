@@ -1,7 +1,7 @@
 //! Clusters that serve, but are several, or would not survive a failure or a restart.
 
 use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, STRICT, start};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use support::cluster::{Cluster, STEADY};
 use support::proxy::PeerTrafficProxies;

@@ -3,10 +3,10 @@
 use super::member::{Member, MemberConfig, TestMemberCommand};
 use super::{TICK, listener};
 use raft::eraftpb::{Message, MessageType};
-use ringd::limits::transport::SERVED_CONNECTIONS_MAX;
-use ringd::mvcc::watch::{ProgressHint, ProgressHintMessage};
-use ringd::peer_protocol::codec::{encode_heartbeat, encode_message};
-use ringd::peer_protocol::wire;
+use ringd_log_core::peer_protocol::codec::{encode_heartbeat, encode_message};
+use ringd_log_core::peer_protocol::wire;
+use ringd_peers::limits::transport::SERVED_CONNECTIONS_MAX;
+use ringd_state_machine::mvcc::watch::{ProgressHint, ProgressHintMessage};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -3,17 +3,17 @@
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
-use ringd::mvcc::watch::ProgressHintMessage;
-use ringd::peer_protocol::messages::TransportEvent;
-use ringd::peer_protocol::validate::{RaftState, against_raft_state};
-use ringd::peer_protocol::wire;
-use ringd::peers::snapshots::{SnapshotSource, send};
-use ringd::peers::transport::counters::TransportMetrics;
-use ringd::peers::transport::identity::LocalMemberIdentity;
-use ringd::peers::transport::streams::{LentStream, PeerStreams};
-use ringd::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
-use ringd::reactor::serve::{self, ReactorThreadOptions, ServeCore, SocketStream};
-use ringd::reactor::socket_waits::SocketWaits;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
+use ringd_log_core::peer_protocol::validate::{RaftState, against_raft_state};
+use ringd_log_core::peer_protocol::wire;
+use ringd_peers::snapshots::{SnapshotSource, send};
+use ringd_peers::transport::counters::TransportMetrics;
+use ringd_peers::transport::identity::LocalMemberIdentity;
+use ringd_peers::transport::streams::{LentStream, PeerStreams};
+use ringd_peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
+use ringd_reactor::serve::{self, ReactorThreadOptions, ServeCore, SocketStream};
+use ringd_reactor::socket_waits::SocketWaits;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
@@ -382,7 +382,7 @@ fn local(setup: &MemberConfig) -> LocalMemberIdentity {
         cluster_id: setup.cluster_id,
         peer_urls: own.map(|(_, url)| url.clone()).into_iter().collect(),
         version: "3.7.5",
-        features: ringd::state::features::FeatureSet::ALL,
+        features: ringd_state_machine::state::features::FeatureSet::ALL,
         ..LocalMemberIdentity::default()
     }
 }

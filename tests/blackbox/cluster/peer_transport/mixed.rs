@@ -3,7 +3,7 @@
 use super::hostile::request;
 use super::member::{Member, MemberConfig, TestMemberCommand};
 use super::{TICK, listener};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use sha1::{Digest, Sha1};
 use std::net::TcpListener;
 use std::process::{Child, Stdio};

@@ -4,7 +4,7 @@ mod medium;
 pub mod random;
 
 use prost::Message as _;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

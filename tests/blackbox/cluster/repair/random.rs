@@ -2,8 +2,8 @@
 //! `RINGD_CORRUPTION_SEED` repeats a run.
 
 use super::{RINGD, is_ready, overwrite, wal_files};
-use ringd::io::medium::SeededRng;
-use ringd::proto::etcdserverpb as pb;
+use ringd_disk::medium::SeededRng;
+use ringd_proto::etcdserverpb as pb;
 use std::cell::Cell;
 use std::fs;
 use std::time::{Duration, Instant, UNIX_EPOCH};

@@ -3,10 +3,10 @@
 use super::harness::*;
 use crate::autopilot;
 use prost::Message;
-use ringd::proto::leasepb::Lease;
 use ringd_client::Reason;
 use ringd_client::proto::admin_latest::standby_change_request::Action;
 use ringd_client::proto::{LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest};
+use ringd_proto::leasepb::Lease;
 use support::server::{Program, Server};
 use support::{bump, wait};
 

@@ -1,8 +1,8 @@
 //! Walks the columns of the table of states that are a cluster's roles (safety rule 52).
 
-use ringd::api::method::Method;
-use ringd::state_table::{ClusterRole, Operation};
+use ringd_api::method::Method;
 use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_state_machine::state_table::{ClusterRole, Operation};
 
 use super::harness::{Replicator, change, pair};
 use crate::catching_up::served;

@@ -1,9 +1,9 @@
 //! Trials beside a running etcd.
 
 use super::*;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestTxn};
-use ringd::proto::etcdserverpb::{self as pb, AlarmType, compare};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestTxn};
+use ringd_proto::etcdserverpb::{self as pb, AlarmType, compare};
 use serde_json::json;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;

@@ -1,7 +1,9 @@
 //! Manually raised alarms, and requests that crash etcd and are therefore sent to ringd only.
 
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::request_op::Request;
 
 use super::pair::ComparedServers;
 use support::{

@@ -2,7 +2,7 @@
 //! can serve from it. etcd's database survives import and export unchanged, and its bucket entries for users, roles,
 //! alarms and leases are decoded.
 
-use ringd::state::SKIP_SECRETS;
+use ringd_state_machine::state::SKIP_SECRETS;
 use std::{
     collections::BTreeMap,
     fs,
@@ -10,20 +10,16 @@ use std::{
     process::Command,
 };
 
-use ringd::{
-    bbolt::{File, ValueOrBucket},
-    io::disk::Disk,
-    pages::{self, PageCache, PageStore, ReadFailure},
-    proto::etcdserverpb as pb,
-    reactor::{
-        Doorbell,
-        disk::{DiskOptions, ThreadPoolDisk},
-    },
-    state::backend::{
-        EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImportSummary,
-        EtcdDbImporter, Row, names,
-    },
+use ringd_disk::disk::Disk;
+use ringd_proto::etcdserverpb as pb;
+use ringd_reactor::Doorbell;
+use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_state_machine::state::backend::{
+    EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter,
+    Row, names,
 };
+use ringd_storage::bbolt::{File, ValueOrBucket};
+use ringd_storage::pages::{self, PageCache, PageStore, ReadFailure};
 
 use super::{expect_same, pair::ComparedServers};
 use support::{

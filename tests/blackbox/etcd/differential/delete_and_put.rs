@@ -1,6 +1,7 @@
 //! Revisions that delete and re-create a key, which etcd allows in a txn with a from-key delete.
 
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 
 use super::pair::ComparedServers;
 use support::{block_on, etcd, server::Program};

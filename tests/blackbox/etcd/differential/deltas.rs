@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use super::{expect_same, pair::ComparedServers, runs};
 use support::updates::{delta_entries, guarded_put, object};

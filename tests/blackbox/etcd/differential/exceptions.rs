@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::requests::GeneratedAction;
 use super::responses::{each_range, normalize_all_ties};

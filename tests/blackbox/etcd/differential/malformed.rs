@@ -8,10 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use ringd::{
-    proto::depth,
-    proto::{etcdserverpb as pb, schema::HasSchema},
-};
+use ringd_proto::schema::HasSchema;
+use ringd_proto::{depth, etcdserverpb as pb};
 
 use super::requests::{GeneratedAction, RequestGenerator};
 use support::{etcd, grpc};

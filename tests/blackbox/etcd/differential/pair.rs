@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use super::{
     exceptions::KnownEtcdDifferences,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use super::malformed::avoid_panics;
 use support::etcd;

@@ -5,7 +5,7 @@
 //! content implies equal bytes.
 
 use prost::Message;
-use ringd::proto::{etcdserverpb as pb, mvccpb, v3electionpb, v3lockpb};
+use ringd_proto::{etcdserverpb as pb, mvccpb, v3electionpb, v3lockpb};
 
 use super::malformed::{decode, decode_txn};
 use support::{

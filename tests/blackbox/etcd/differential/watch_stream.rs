@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ringd::proto::{etcdserverpb as pb, mvccpb};
+use ringd_proto::{etcdserverpb as pb, mvccpb};
 use tokio::time::{Instant, timeout_at};
 
 use super::responses;

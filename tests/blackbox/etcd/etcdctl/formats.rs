@@ -1,6 +1,6 @@
 //! Every command that prints a response, in every output format, with and without `--hex`.
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 
 use super::comparison::{CLIS, CliComparison, prepare, run};
 use super::{CommandOutput, mask_after};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use ringd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, prepare, run};
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};

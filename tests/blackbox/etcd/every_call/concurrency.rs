@@ -1,11 +1,11 @@
 //! Calls of the Lock and Election services.
 
 use bytes::Bytes;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::v3electionpb::{
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
-use ringd::proto::v3lockpb::UnlockRequest;
+use ringd_proto::v3lockpb::UnlockRequest;
 
 use super::{RpcTranscriptRecorder, call};
 use support::etcd;

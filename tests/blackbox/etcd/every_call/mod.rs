@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ringd::api::method::Method;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, downgrade_request::DowngradeAction};
+use ringd_api::method::Method;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use super::differential::responses;
 use support::{

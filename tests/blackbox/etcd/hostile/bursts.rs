@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use prost::Message;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::grpc::{Channel, Status};
 use support::server::Server;
 use support::{block_on, etcd, incompressible, number_from_environment};

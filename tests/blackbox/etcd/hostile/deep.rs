@@ -106,7 +106,7 @@ fn wide_transactions_that_etcd_proposes_are_applied() {
 #[test]
 fn deep_unknown_groups_that_etcd_proposes_are_skipped() {
     let with_groups = |request: Vec<u8>| [groups(101), request, groups(9000)].concat();
-    let revoke = ringd::proto::etcdserverpb::LeaseRevokeRequest { id: 7 };
+    let revoke = ringd_proto::etcdserverpb::LeaseRevokeRequest { id: 7 };
     assert_applied_beside_etcd(&[
         (
             etcd::LEASE_GRANT,

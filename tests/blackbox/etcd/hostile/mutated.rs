@@ -9,8 +9,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
 use support::cgroup::MemoryCgroup;
 use support::cluster::Cluster;
 use support::grpc::{Channel, Reply, Status};

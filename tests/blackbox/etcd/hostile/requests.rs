@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use ringd::proto::{depth, schema};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::{depth, schema};
 use support::etcd;
 
 use super::protobuf::{Choices, Generator};

@@ -1,7 +1,8 @@
 //! The store that the requests meet, and the calls that these tests share.
 
 use bytes::Bytes;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use support::grpc::{Channel, Reply};
 use support::users::AuthTokenClient;
 use support::{etcd, wait};

@@ -1,9 +1,9 @@
 //! `import --dry-run` beside a running etcd. The other tests compare it with their imports, in `support::conversion`.
 
 use super::{count_keys, member_path, put_keys};
-use ringd::conversion::{self, DryRunOutcome, SnapAndWalDirs};
-use ringd::pages::CompressionOptions;
-use ringd::reactor::disk::OsFileSystem;
+use ringd_conversion::{DryRunOutcome, SnapAndWalDirs};
+use ringd_reactor::disk::OsFileSystem;
+use ringd_storage::pages::CompressionOptions;
 use std::ops::ControlFlow;
 use support::conversion::{dry_run, import, ringctl, version_of};
 use support::exited::ProcessOutput;
@@ -67,7 +67,7 @@ fn scan_misses_no_key_when_etcd_reuses_the_pages_ahead_of_it() {
     put_keys(&server, 0..100, 1000);
     let directories = SnapAndWalDirs::new(OsFileSystem, &server.data_directory(), &member_path(&server, "wal"));
     let mut has_written = false;
-    let outcome = conversion::dry_run(&directories, CompressionOptions::enabled(true), &mut |_, _| {
+    let outcome = ringd_conversion::dry_run(&directories, CompressionOptions::enabled(true), &mut |_, _| {
         if !std::mem::replace(&mut has_written, true) {
             put_keys(&server, 0..100, 1000);
             server.compact(200);

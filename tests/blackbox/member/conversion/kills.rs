@@ -6,8 +6,8 @@
 
 use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as};
 use rand::{Rng, SeedableRng};
-use ringd::conversion::{ImportExportRecovery, SnapAndWalDirs, imported_from, recover};
-use ringd::reactor::disk::OsFileSystem;
+use ringd_conversion::{ImportExportRecovery, SnapAndWalDirs, imported_from, recover};
+use ringd_reactor::disk::OsFileSystem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;

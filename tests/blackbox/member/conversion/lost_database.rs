@@ -3,10 +3,10 @@
 use super::refused::expect_import_fails;
 use super::{FIRST_SEGMENT, count_keys, member_path, put_keys, restart_as, restored_by_etcdutl};
 use crate::data_directory::contents;
-use ringd::conversion::imported_from;
-use ringd::reactor::disk::OsFileSystem;
-use ringd::wal::SegmentName;
-use ringd::wal::offline::SegmentWriter;
+use ringd_conversion::imported_from;
+use ringd_reactor::disk::OsFileSystem;
+use ringd_storage::wal::SegmentName;
+use ringd_storage::wal::offline::SegmentWriter;
 use std::fs;
 use support::block_on;
 use support::conversion::{describe, expect_same, export, import, populate, version_of};

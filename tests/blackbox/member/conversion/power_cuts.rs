@@ -3,14 +3,14 @@
 //! The directory comes from a real etcd. `RINGD_CONVERSION_CUTS` sets how many outcomes of each cut are tried.
 
 use super::{FIRST_SEGMENT, count_keys, put_keys, restart_as, restart_with_lazy_commits};
-use ringd::conversion::{self, EtcdImportOptions, SnapAndWalDirs};
-use ringd::io::buffer::AlignedBuffer;
-use ringd::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
-use ringd::io::faulty::FaultyDisk;
-use ringd::io::file_system::{FileLock, FileStatus, FileSystem};
-use ringd::pages::CompressionOptions;
-use ringd::state::version::MinorVersion;
+use ringd_conversion::{EtcdImportOptions, SnapAndWalDirs};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_disk::file_system::{FileLock, FileStatus, FileSystem};
+use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
+use ringd_storage::pages::CompressionOptions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -71,15 +71,15 @@ impl Simulation {
                 member: None,
             };
             let changes = self.machine().crash_points.len();
-            conversion::dry_run(&directories, options.compression, progress).expect("a dry run");
+            ringd_conversion::dry_run(&directories, options.compression, progress).expect("a dry run");
             assert_eq!(self.machine().crash_points.len(), changes);
-            conversion::import(&directories, options, progress).expect("an import");
+            ringd_conversion::import(&directories, options, progress).expect("an import");
         } else {
             // Reading from a copy of the disk discards the writes.
             let mut copy = self.machine().disk.clone();
             let segment = Path::new(WAL).join(FIRST_SEGMENT);
             copy.tamper(&segment, |contents| contents.truncate(WAL_SEGMENT_BYTES));
-            conversion::export(&mut copy, &directories, MinorVersion::ours(), progress).expect("an export");
+            ringd_conversion::export(&mut copy, &directories, MinorVersion::ours(), progress).expect("an export");
         }
     }
 }
@@ -240,7 +240,7 @@ impl Outcomes {
         if (!has_database || directories.belongs_to_etcd().expect("a file")) && !is_complete(&found) {
             return Err(format!("etcd would start on {found:#?}"));
         }
-        conversion::recover(&directories).map_err(|error| format!("{error}, in {found:#?}"))?;
+        ringd_conversion::recover(&directories).map_err(|error| format!("{error}, in {found:#?}"))?;
         let recovered = tree(&simulation.machine().disk);
         let has_saved_files = self.new.iter().all(|(path, file)| recovered.get(path) == Some(file));
         let is_valid = has_saved_files || in_use(&recovered) == in_use(&self.old);
@@ -270,7 +270,7 @@ impl Outcomes {
         for (operation, disk) in crash_points.iter().filter(|(operation, _)| changes_name(operation)) {
             let simulation = Simulation::of(disk);
             simulation.machine().disk.kill(0);
-            let recovered = conversion::recover(&simulation.directories()).map_err(|error| error.to_string());
+            let recovered = ringd_conversion::recover(&simulation.directories()).map_err(|error| error.to_string());
             let checked = recovered.and_then(|_| self.check_power_cuts(&simulation.machine().crash_points, cuts));
             checked.map_err(|problem| format!("kill after {operation}, then {problem}"))?;
         }
@@ -311,7 +311,7 @@ fn load(server: &Server) -> FaultyDisk {
             let mut bytes = fs::read(&real).expect("a file");
             if path.starts_with(WAL) {
                 bytes.truncate(SEGMENT_BYTES as usize);
-            } else if let Ok(database) = ringd::bbolt::File::open(&mut &bytes[..], "db") {
+            } else if let Ok(database) = ringd_storage::bbolt::File::open(&mut &bytes[..], "db") {
                 // bbolt extends its file by 16 MB at a time.
                 bytes.truncate(database.length() as usize);
             }

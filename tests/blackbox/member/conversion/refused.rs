@@ -3,9 +3,9 @@
 use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as};
 use crate::data_directory::contents;
 use crate::ringctl::text;
-use ringd::conversion::{self, ConfiguredMember, ConversionError, EtcdImportOptions, SnapAndWalDirs};
-use ringd::pages::CompressionOptions;
-use ringd::reactor::disk::OsFileSystem;
+use ringd_conversion::{ConfiguredMember, ConversionError, EtcdImportOptions, SnapAndWalDirs};
+use ringd_reactor::disk::OsFileSystem;
+use ringd_storage::pages::CompressionOptions;
 use std::ffi::OsStr;
 use std::fs;
 use std::ops::ControlFlow;
@@ -173,11 +173,11 @@ fn import_gives_way_when_it_is_stopped_or_etcd_runs_meanwhile() {
         member: None,
     };
     let before = contents(&server.data_directory());
-    let stopped = conversion::import(&directories, options, &mut |_, _| ControlFlow::Break(()));
+    let stopped = ringd_conversion::import(&directories, options, &mut |_, _| ControlFlow::Break(()));
     assert!(matches!(stopped, Err(ConversionError::Interrupted)), "{stopped:?}");
     assert_eq!(contents(&server.data_directory()), before);
     let mut has_run = false;
-    let overtaken = conversion::import(&directories, options, &mut |_, _| {
+    let overtaken = ringd_conversion::import(&directories, options, &mut |_, _| {
         if !std::mem::replace(&mut has_run, true) {
             server.restart();
             put_keys(&server, 20..25, 100);
@@ -259,7 +259,7 @@ fn wal_of_another_member_is_refused() {
         }),
     };
     let directories = SnapAndWalDirs::new(OsFileSystem, &own.data_directory(), &member_path(&own, "wal"));
-    conversion::import(&directories, options, &mut |_, _| ControlFlow::Continue(())).expect("an import");
+    ringd_conversion::import(&directories, options, &mut |_, _| ControlFlow::Continue(())).expect("an import");
 }
 
 #[test]

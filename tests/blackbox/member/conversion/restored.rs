@@ -2,8 +2,8 @@
 //! a restored member can get the ID of one that was removed from it.
 
 use super::{count_keys, member_path, put_keys, restart_as, restored_by_etcdutl};
-use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
+use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use std::collections::BTreeMap;
 use std::fs;
 use support::grpc::Channel;

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::data_directory::contents;
 use crate::ringctl::text;
-use ringd::conversion::imported_from;
-use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
-use ringd::reactor::disk::OsFileSystem;
+use ringd_conversion::imported_from;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_reactor::disk::OsFileSystem;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -366,7 +366,7 @@ fn both_conversions_warn_of_the_quota() {
 fn no_checkpoint_is_written_into_a_guard_file_that_was_copied_over_the_page_file() {
     let mut server = Server::start(Program::Ringd, &[]);
     server.call::<()>(support::etcd::DEFRAGMENT, &());
-    let guard = format!("{:8192}", ringd::log_core::boot::database::GUARD_MARK);
+    let guard = format!("{:8192}", ringd_log_core::boot::database::GUARD_MARK);
     fs::write(server.page_file(), guard).expect("a file");
     expect_overwrite_is_noticed(&mut server);
 }

@@ -2,8 +2,8 @@
 
 use super::audit_log::{expect_lines, final_lines, start};
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::{v3electionpb as election, v3lockpb as lock};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::{v3electionpb as election, v3lockpb as lock};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Value, json};
 use std::net::TcpStream;

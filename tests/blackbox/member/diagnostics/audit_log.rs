@@ -1,8 +1,9 @@
 //! `--audit-log`: what is recorded, what never is, and what happens when the file cannot take more.
 
 use super::{enable_auth, metric, printed, row, run};
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use ringd::proto::{v3electionpb as election, v3lockpb as lock};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::{v3electionpb as election, v3lockpb as lock};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;

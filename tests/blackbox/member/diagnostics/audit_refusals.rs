@@ -2,7 +2,8 @@
 
 use super::audit_log::{final_lines, start};
 use super::metric;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;

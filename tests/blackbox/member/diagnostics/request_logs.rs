@@ -1,8 +1,8 @@
 //! The log lines that name a call's client: slow requests, and etcd's `request stats`.
 
 use super::{enable_auth, printed, run};
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::ringdpb::LoadRequest;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::ringdpb::LoadRequest;
 use serde_json::Value;
 use support::server::{Program, Server};
 use support::{etcd, wait};

@@ -2,11 +2,11 @@
 
 use super::{enable_auth, json, metric, printed, row, run};
 use futures::future::join_all;
-use ringd::limits::diagnostics::LOAD_ROWS_MAX;
-use ringd::proto::etcdserverpb as pb;
-use ringd::proto::ringdpb::{LoadRequest, LoadResponse, LoadRow};
-use ringd_base::limits::METRICS_PREFIXES_MAX;
-use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_api::limits::diagnostics::LOAD_ROWS_MAX;
+use ringd_api::limits::diagnostics::METRICS_PREFIXES_MAX;
+use ringd_log_core::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::ringdpb::{LoadRequest, LoadResponse, LoadRow};
 use serde_json::Value;
 use std::io::Write;
 use std::process::Stdio;

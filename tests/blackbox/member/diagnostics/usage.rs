@@ -1,7 +1,7 @@
 //! `ringctl usage` on a running member, a data directory and a backup.
 
 use super::{enable_auth, json, printed, row, run};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use std::process::Command;
 use support::cli::ringctl_path;

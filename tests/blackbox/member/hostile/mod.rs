@@ -19,7 +19,7 @@ use self::bytes::{call, connect, large_entry, push, unary};
 use prost::Message;
 use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use support::{
     block_on, confined, etcd,
     frames::{self, RawConnection},

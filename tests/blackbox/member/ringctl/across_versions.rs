@@ -3,7 +3,7 @@
 
 use super::{command, expect_same, printed, save, text};
 use prost::Message;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
 use support::grpc::Channel;

@@ -2,7 +2,7 @@
 
 use super::{LEASE, command, etcdutl, expect_same, fill, refuses, ringctl, save, text};
 use crate::data_directory::contents;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};

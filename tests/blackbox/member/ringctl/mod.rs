@@ -12,7 +12,7 @@ mod progress;
 mod refused;
 mod restored;
 
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::conversion::expect_same;

@@ -2,7 +2,7 @@
 
 use super::{command, expect_same, fill, large_value_offset, refuses, text};
 use crate::data_directory::contents;
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};

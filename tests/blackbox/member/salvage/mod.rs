@@ -6,7 +6,7 @@ mod store;
 
 use crate::compression::object;
 use crate::ringctl::{command, ringctl, text};
-use ringd::proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use std::path::Path;
 use std::process::Command;

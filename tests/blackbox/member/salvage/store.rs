@@ -3,8 +3,9 @@
 use crate::compression::object;
 use crate::ringctl::{command, ringctl, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ringd::proto::authpb::permission::Type;
-use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd_proto::authpb::permission::Type;
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::etcdserverpb::request_op::Request;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;

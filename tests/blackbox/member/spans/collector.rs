@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use prost::Message;
-use ringd::proto::otlp::{
+use ringd_proto::otlp::{
     EXPORT, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, ResourceSpans,
 };
 use socket2::{Domain, Socket, Type};

@@ -5,10 +5,8 @@ mod collector;
 use std::collections::BTreeSet;
 
 use prost::Message;
-use ringd::proto::{
-    etcdserverpb as pb,
-    otlp::{KeyValue, Span, Value},
-};
+use ringd_proto::etcdserverpb as pb;
+use ringd_proto::otlp::{KeyValue, Span, Value};
 
 use self::collector::MockTraceCollector;
 use support::{

@@ -4,8 +4,8 @@
 use super::roles::{MAX_LAG, RolePlan, STABLE_TIME};
 use raft::eraftpb::{Message, MessageType};
 use ringd_config::membership::LearnerRole;
-use ringd_engine::consensus::node::quorum;
-use ringd_engine::log_core::AutopilotAction;
+use ringd_log_core::AutopilotAction;
+use ringd_log_core::consensus::node::quorum;
 use ringd_state_machine::state::members::Members;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Stands in for what surrounds a log core on its host: the checkpoint thread, and a shortage of CPU time.
 
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::limits::ROUND_SPACING_MAX;
-use ringd_engine::log_core::core::{CheckpointJob, FatalError, LogCore};
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::core::{CheckpointJob, FatalError, LogCore};
+use ringd_log_core::limits::ROUND_SPACING_MAX;
 use std::time::Duration;
 
 /// One member's host. Each startup draws whether it has that thread, and is short of CPU time.

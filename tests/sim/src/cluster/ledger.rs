@@ -10,7 +10,7 @@ use crate::model::{ExpectedResponse, Op, ReferenceKvStore, TxnCompareCondition};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, Entry};
-use ringd_engine::consensus::convert::kind;
+use ringd_log_core::consensus::convert::kind;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, InternalQuotaRequest, InternalRaftRequest, InternalStandbyRequest};

@@ -13,22 +13,22 @@ use crate::startup::SimulatedClock;
 use crate::swarm::SeedDerivedConfig;
 use crate::watchers::SimulatedWatchers;
 use raft::eraftpb::{Entry, Message};
-use ringd_base::io::disk::Disk;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::assembly::presence::Seat;
-use ringd_engine::consensus::replica::{Identity, ReplicaError};
-use ringd_engine::limits::repair::STARTUP_REPAIRS_MAX;
-use ringd_engine::log_core::RepairAllowance;
-use ringd_engine::log_core::boot::directory::INSTALLING_FILE;
-use ringd_engine::log_core::boot::{BootError, BootOptions, applied, start};
-use ringd_engine::log_core::core::{FatalError, LogCore, RepairRestart};
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
-use ringd_engine::log_core::repair::{self, RepairOptions, RepairPlan};
-use ringd_engine::peer_protocol::messages::{
+use ringd_disk::disk::Disk;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::RepairAllowance;
+use ringd_log_core::assembly::presence::Seat;
+use ringd_log_core::boot::directory::INSTALLING_FILE;
+use ringd_log_core::boot::{BootError, BootOptions, applied, start};
+use ringd_log_core::consensus::replica::{Identity, ReplicaError};
+use ringd_log_core::core::{FatalError, LogCore, RepairRestart};
+use ringd_log_core::limits::repair::STARTUP_REPAIRS_MAX;
+use ringd_log_core::mailbox::messages::{Reply, Request};
+use ringd_log_core::peer_protocol::messages::{
     HashRequest, RepairRequest, SnapshotInstallDecision, SnapshotRefusal, TransportCommand, TransportEvent,
     VersionQuery,
 };
+use ringd_log_core::repair::{self, RepairOptions, RepairPlan};
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::features::FeatureSet;
@@ -99,7 +99,7 @@ pub struct Member {
     /// Whether the member has another value for a key than the others.
     pub is_diverged: bool,
     /// Whether it has recorded that the members' data differs.
-    pub difference: Option<ringd_engine::peer_protocol::hashes::Difference>,
+    pub difference: Option<ringd_log_core::peer_protocol::hashes::Difference>,
     /// The WALs that startups have replaced.
     pub replaced_wals: u64,
     canary: InjectedBug,

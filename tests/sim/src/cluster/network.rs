@@ -4,8 +4,8 @@
 //! Like the real transport, it never duplicates a forwarded proposal, unless that is bound to a term.
 
 use raft::eraftpb::{Message, MessageType};
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::peer_protocol::wire::encoded_length;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::peer_protocol::wire::encoded_length;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

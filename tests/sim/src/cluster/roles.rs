@@ -1,8 +1,8 @@
 //! Each member's flags for automatic membership changes. They depend only on the seed and the member's ID, so they draw
 //! nothing from the simulation's random stream.
 
-use ringd_base::io::medium::SeededRng;
 use ringd_config::membership::{LearnerRole, MembershipConfig};
+use ringd_disk::medium::SeededRng;
 use std::time::Duration;
 
 /// `--member-max-lag` of every member.

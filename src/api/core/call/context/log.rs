@@ -1,49 +1,49 @@
 //! A task's queries and proposals to the log core.
 
 use super::Context;
-use crate::api::core::CoreHandle;
-use crate::api::core::access::authn::request_header_for;
-use crate::api::core::access::confirm::{ViewBasis, confirm_permission};
-use crate::api::core::log::propose::{ProposalTicket, Proposer, confirm_holding, propose};
-use crate::api::core::log::submit::{long_query, query, read_index};
-use crate::api::core::log::waiter::TaskRequestKind;
-use crate::api::error;
+use crate::core::CoreHandle;
+use crate::core::access::authn::request_header_for;
+use crate::core::access::confirm::{ViewBasis, confirm_permission};
+use crate::core::log::propose::{ProposalTicket, Proposer, confirm_holding, propose};
+use crate::core::log::submit::{long_query, query, read_index};
+use crate::core::log::waiter::TaskRequestKind;
+use crate::error;
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest};
 use ringd_flow::WriteCost;
 use ringd_flow::limits::URGENT_FLOW_BYTES;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::rpc::{self, LogCoreRequest};
 use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth;
 use ringd_state_machine::state::outcome::ApplyResponse;
 
 impl Context {
     /// Sends a query to the log core and waits for the reply.
-    pub(in crate::api) async fn query<Q: LogCoreRequest>(&self, request: Q) -> Result<Q::Response, Status> {
+    pub(crate) async fn query<Q: LogCoreRequest>(&self, request: Q) -> Result<Q::Response, Status> {
         query(&self.core, request).await
     }
 
     /// Like [`Self::query`], without the request timeout.
-    pub(in crate::api) async fn long_query<Q: LogCoreRequest>(&self, request: Q) -> Result<Q::Response, Status> {
+    pub(crate) async fn long_query<Q: LogCoreRequest>(&self, request: Q) -> Result<Q::Response, Status> {
         long_query(&self.core, request).await
     }
 
     /// Waits for a ReadIndex round: afterwards the published view contains everything committed before this call.
-    pub(in crate::api) async fn read_index(&self) -> Result<(), Status> {
+    pub(crate) async fn read_index(&self) -> Result<(), Status> {
         read_index(&self.core).await
     }
 
     /// Checks the permission of the call's method against the cluster's current users and roles (safety rule 31).
-    pub(in crate::api) async fn confirm_permission(&self) -> Result<(), Status> {
+    pub(crate) async fn confirm_permission(&self) -> Result<(), Status> {
         confirm_permission(&self.core, self.caller).await
     }
 
     /// Runs `attempt`, which proposes, for a caller whom the cluster's current users and roles permit the call (safety
     /// rule 31). If its conditional proposal is refused, it runs again after a ReadIndex round.
-    pub(in crate::api) async fn with_permission<T>(
+    pub(crate) async fn with_permission<T>(
         &self,
         attempt: impl AsyncFn(ViewBasis) -> Result<T, Status>,
     ) -> Result<T, Status> {
@@ -59,7 +59,7 @@ impl Context {
 
     /// Proposes a request if the caller has the permission, and waits until it is applied. Returns the response header
     /// and the result.
-    pub(in crate::api) async fn propose(
+    pub(crate) async fn propose(
         &self,
         request: InternalRaftRequest,
         stored_bytes: usize,
@@ -76,7 +76,7 @@ impl Context {
     }
 
     /// Like [`Self::propose`], after [`Self::confirm_permission`]. It does not yield before the request is submitted.
-    pub(in crate::api) async fn propose_confirmed(
+    pub(crate) async fn propose_confirmed(
         &self,
         request: InternalRaftRequest,
         stored_bytes: usize,
@@ -85,7 +85,7 @@ impl Context {
     }
 
     /// Like [`Self::propose`], within [`Self::with_permission`].
-    pub(in crate::api) async fn propose_on(
+    pub(crate) async fn propose_on(
         &self,
         basis: ViewBasis,
         request: InternalRaftRequest,
@@ -108,7 +108,7 @@ impl Context {
     }
 
     /// Proposes a membership change, within [`Self::with_permission`], and waits until it is applied.
-    pub(in crate::api) async fn change_members(
+    pub(crate) async fn change_members(
         &self,
         change: rpc::ChangeMembers,
     ) -> Result<<rpc::ChangeMembers as LogCoreRequest>::Response, Status> {
@@ -120,7 +120,7 @@ impl Context {
     }
 
     /// Proposes a request on behalf of the named user. Works even after the task's gRPC call has closed.
-    pub(in crate::api) async fn propose_for(&self, name: &str, request: InternalRaftRequest) -> Result<(), Status> {
+    pub(crate) async fn propose_for(&self, name: &str, request: InternalRaftRequest) -> Result<(), Status> {
         let header = self.core.with_calls(|parts, _| {
             let id = parts.log.next_request_id();
             request_header_for(parts.reads.index.pin().view(), id, name)
@@ -178,7 +178,7 @@ impl Context {
 }
 
 /// Forwards the corruption that this serve core's readers find to the log core.
-pub(crate) async fn forward_corruption(core: CoreHandle) {
+pub async fn forward_corruption(core: CoreHandle) {
     loop {
         let (damage, description) = serve::next_corruption().await;
         core.post(Request::Damaged { damage, description });

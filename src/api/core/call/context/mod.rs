@@ -9,36 +9,36 @@ mod reads;
 mod send;
 
 use super::caller::Caller;
-use crate::api::core::access::authn::{Authenticator, CallAuth};
-use crate::api::core::reads::store::MvccStoreHandle;
-use crate::api::core::{ApiSettings, CallParts, CoreHandle, InProcessClient};
-use crate::api::error;
-use crate::api::method::Permission;
-use crate::api::read::memory::ReadMemoryBudget;
-use crate::api::read::records::{KeyValueReadError, PageReader};
+use crate::core::access::authn::{Authenticator, CallAuth};
+use crate::core::reads::store::MvccStoreHandle;
+use crate::core::{ApiSettings, CallParts, CoreHandle, InProcessClient};
+use crate::error;
+use crate::method::Permission;
+use crate::read::memory::ReadMemoryBudget;
+use crate::read::records::{KeyValueReadError, PageReader};
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::limits::PIN_AGE_MAX;
 use ringd_flow::is_too_late;
+use ringd_grpc_server::{Net, OriginatingClientRequest};
+use ringd_log_core::limits::PIN_AGE_MAX;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::ResponseHeader;
 use ringd_proto::schema::HasSchema;
+use ringd_reactor::serve::{self, Notify};
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::{Net, OriginatingClientRequest};
-use ringd_runtime::reactor::serve::{self, Notify};
 use ringd_state_machine::auth::Permissions;
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(crate) use log::forward_corruption;
-pub(crate) use reads::ScanTurn;
+pub use log::forward_corruption;
+pub use reads::ScanTurn;
 
 /// An async task's handle to its gRPC call and to the serve core that serves it.
-pub(crate) struct Context {
-    pub(in crate::api) core: CoreHandle,
-    pub(in crate::api) caller: Caller,
+pub struct Context {
+    pub(crate) core: CoreHandle,
+    pub(crate) caller: Caller,
     writable: Rc<Notify>,
     /// The store that the task reads, and the reader of its page file. Empty after `release_store`.
     source: OnceCell<(Arc<MvccStoreHandle>, PageReader)>,
@@ -53,7 +53,7 @@ pub(crate) struct Context {
 
 /// The scheduling class of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TaskPriority {
+pub enum TaskPriority {
     /// The task is scheduled with ordinary short calls, because it does no more work than they do.
     Foreground,
     /// The task runs in the queue of long tasks, within the share of its flow.
@@ -61,7 +61,7 @@ pub(crate) enum TaskPriority {
 }
 
 /// Why a task exited without sending a response itself.
-pub(crate) enum TaskExit {
+pub enum TaskExit {
     /// The call was closed, so there is nobody to respond to.
     CallClosed,
     /// The call is to fail with this status.
@@ -119,7 +119,7 @@ impl CallParts<'_> {
 
     /// Spawns a task, unless the call is closed or this thread is shutting down. `reads_at` is a revision that the
     /// calling code has pinned against compaction; it is unpinned when the task exits, at the latest.
-    pub(in crate::api) fn spawn_task<F>(
+    pub(crate) fn spawn_task<F>(
         &mut self,
         caller: Caller,
         priority: TaskPriority,
@@ -163,7 +163,7 @@ impl CallParts<'_> {
 }
 
 /// Decodes the request of a unary call and runs its `async` handler as a task.
-pub(in crate::api) fn unary<Q, A>(
+pub(crate) fn unary<Q, A>(
     parts: &mut CallParts<'_>,
     caller: Caller,
     message: Bytes,
@@ -192,7 +192,7 @@ where
 impl Context {
     /// Continues the read in a long task. That keeps the store and the pinned revision, so a raft snapshot or a
     /// compaction since the start of the read cannot fail it.
-    pub(in crate::api) fn continue_long<F>(mut self, body: impl FnOnce(Context) -> F + 'static) -> TaskExit
+    pub(crate) fn continue_long<F>(mut self, body: impl FnOnce(Context) -> F + 'static) -> TaskExit
     where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
@@ -217,7 +217,7 @@ impl Context {
 
     /// A client for in-process calls on the caller's behalf. These calls stay authorized after the caller's token
     /// expires.
-    pub(in crate::api) fn client(&self) -> InProcessClient {
+    pub(crate) fn client(&self) -> InProcessClient {
         self.core.with_calls(|parts, _| {
             let pinned = parts.auth(self.caller).pinned_credentials();
             if let Some((credentials, state)) = pinned.zip(parts.calls.get_mut(self.caller)) {
@@ -230,40 +230,40 @@ impl Context {
     }
 
     /// Checks `permission` against the newest view.
-    pub(in crate::api) fn authorize(&self, permission: Permission) -> Result<(), Status> {
+    pub(crate) fn authorize(&self, permission: Permission) -> Result<(), Status> {
         self.auth(|auth| auth.authorize(permission))
     }
 
     /// A response header for the newest view.
-    pub(in crate::api) fn header(&self) -> ResponseHeader {
+    pub(crate) fn header(&self) -> ResponseHeader {
         self.core.header()
     }
 
-    pub(in crate::api) fn settings<T>(&self, read: impl FnOnce(&ApiSettings) -> T) -> T {
+    pub(crate) fn settings<T>(&self, read: impl FnOnce(&ApiSettings) -> T) -> T {
         self.core.settings(read)
     }
 
     /// The caller's authentication and authorization.
-    pub(in crate::api) fn auth<T>(&self, read: impl FnOnce(CallAuth<'_>) -> T) -> T {
+    pub(crate) fn auth<T>(&self, read: impl FnOnce(CallAuth<'_>) -> T) -> T {
         self.core.with_calls(|parts, _| read(parts.auth(self.caller)))
     }
 
-    pub(in crate::api) fn authenticator<T>(&self, act: impl FnOnce(&Authenticator) -> T) -> T {
+    pub(crate) fn authenticator<T>(&self, act: impl FnOnce(&Authenticator) -> T) -> T {
         self.core.authenticator(act)
     }
 
-    pub(in crate::api) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.core.is_stopping()
     }
 
     /// The current users and roles, even if a raft snapshot has replaced the store that the task reads.
-    pub(in crate::api) fn permissions(&self) -> Option<Arc<Permissions>> {
+    pub(crate) fn permissions(&self) -> Option<Arc<Permissions>> {
         self.core
             .with_reads(|reads| reads.index.pin().view().permissions.clone())
     }
 
     /// Fails if the call is closed, the task has run too long, or the store it reads was replaced too long ago.
-    pub(in crate::api) fn check_open(&self) -> Result<(), TaskExit> {
+    pub(crate) fn check_open(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         if !self.core.with_net(|net| caller.is_open(net)) {
             return Err(TaskExit::CallClosed);
@@ -290,20 +290,20 @@ impl Context {
     }
 
     /// Waits until the call has ended, as it does when its client cancels it or its deadline passes.
-    pub(in crate::api) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         while self.core.with_calls(|parts, _| parts.calls.get(self.caller).is_some()) {
             self.writable.notified().await;
         }
     }
 
     /// The time until the client's deadline, if it has set one.
-    pub(in crate::api) fn time_left(&self) -> Option<std::time::Duration> {
+    pub(crate) fn time_left(&self) -> Option<std::time::Duration> {
         self.core
             .with_calls(|parts, net| Some(parts.calls.get(self.caller)?.deadline?.saturating_sub(net.now())))
     }
 
     /// Restarts the task's time limit, after the task has made progress.
-    pub(in crate::api) fn reset_deadline(&self) {
+    pub(crate) fn reset_deadline(&self) {
         self.started_at.set(Instant::now());
     }
 }

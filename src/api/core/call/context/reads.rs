@@ -4,19 +4,19 @@
 //! keeps a whole block of the event window in memory, so no task holds a view while it waits for its client.
 
 use super::{Context, TaskExit, TaskPriority};
-use crate::api::core::call::caller::Caller;
-use crate::api::core::reads::pins::ReadPin;
-use crate::api::core::reads::store::MvccStoreHandle;
-use crate::api::core::{CallParts, ReadPath};
-use crate::api::error;
-use crate::api::method::Permission;
-use crate::api::read::memory::{ReadMemoryReservation, ScanKind};
-use crate::api::read::records::PageReader;
-use crate::api::read::scan_queue::ScanPermit;
+use crate::core::call::caller::Caller;
+use crate::core::reads::pins::ReadPin;
+use crate::core::reads::store::MvccStoreHandle;
+use crate::core::{CallParts, ReadPath};
+use crate::error;
 use crate::limits::{API_MEMORY_POLL, COMPACTION_READER_GRACE};
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use crate::method::Permission;
+use crate::read::memory::{ReadMemoryReservation, ScanKind};
+use crate::read::records::PageReader;
+use crate::read::scan_queue::ScanPermit;
+use ringd_log_core::mailbox::messages::RequestDropReason;
+use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::StateError;
@@ -27,14 +27,14 @@ use std::time::{Duration, Instant};
 const API_MEMORY_WAIT: Duration = Duration::from_secs(30);
 
 /// The turn of a scan of the whole store, and the read memory that it has reserved.
-pub(crate) struct ScanTurn {
-    pub(in crate::api) memory: ReadMemoryReservation,
-    pub(in crate::api) permit: ScanPermit,
+pub struct ScanTurn {
+    pub(crate) memory: ReadMemoryReservation,
+    pub(crate) permit: ScanPermit,
 }
 
 impl CallParts<'_> {
     /// Runs a read as a task.
-    pub(in crate::api) fn spawn_read<F>(
+    pub(crate) fn spawn_read<F>(
         &mut self,
         caller: Caller,
         ReadPin(at_main): ReadPin,
@@ -47,7 +47,7 @@ impl CallParts<'_> {
     }
 
     /// Calls `start` when it is the turn of a hash or usage scan. Until then the call holds no view.
-    pub(in crate::api) fn queue_scan(
+    pub(crate) fn queue_scan(
         &mut self,
         caller: Caller,
         start: impl FnOnce(&mut CallParts<'_>, ScanTurn) -> Result<(), Status> + 'static,
@@ -62,7 +62,7 @@ impl CallParts<'_> {
     }
 
     /// If the newest compaction waits for reads on this thread, starts the deadline for those reads.
-    pub(in crate::api) fn start_read_deadline(&mut self) {
+    pub(crate) fn start_read_deadline(&mut self) {
         let compacted = self.reads.compact_revision();
         if self.env.is_detached() || !self.reads.pins.start_deadline(compacted) {
             return;
@@ -81,7 +81,7 @@ impl CallParts<'_> {
 impl Context {
     /// Drops the task's reference to the store, so that a task that waits without a time limit, as for a lock, keeps no
     /// replaced store in memory. If the task reads after all, it takes the store that is current then.
-    pub(in crate::api) fn release_store(&mut self) {
+    pub(crate) fn release_store(&mut self) {
         self.source.take();
     }
 
@@ -90,33 +90,33 @@ impl Context {
         self.source.get_or_init(|| self.core.with_reads(current))
     }
 
-    pub(in crate::api) fn index(&self) -> &Arc<SharedKeyIndex<View>> {
+    pub(crate) fn index(&self) -> &Arc<SharedKeyIndex<View>> {
         self.source().0.index()
     }
 
-    pub(in crate::api) fn pages(&self) -> &PageReader {
+    pub(crate) fn pages(&self) -> &PageReader {
         &self.source().1
     }
 
     /// The newest view of the store that the task reads. Must not be held while waiting for the client.
-    pub(in crate::api) fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.index().pin().view().clone()
     }
 
     /// An empty reservation of read memory.
-    pub(in crate::api) fn grant(&self) -> ReadMemoryReservation {
+    pub(crate) fn grant(&self) -> ReadMemoryReservation {
         self.memory.grant()
     }
 
     /// Unpins the revision that the task reads at, so that compactions no longer wait for the task.
-    pub(in crate::api) fn unpin_revision(&self) {
+    pub(crate) fn unpin_revision(&self) {
         if let Some(at_main) = self.reads_at.take() {
             self.core.with_reads(|reads| reads.pins.unpin(at_main));
         }
     }
 
     /// Pins a revision against compaction again. Fails if the revision has been compacted in the meantime.
-    pub(in crate::api) fn pin_revision(&self, at_main: i64) -> Result<(), TaskExit> {
+    pub(crate) fn pin_revision(&self, at_main: i64) -> Result<(), TaskExit> {
         self.unpin_revision();
         self.core.with_reads(|reads| reads.pins.pin(at_main));
         self.reads_at.set(Some(at_main));
@@ -128,16 +128,12 @@ impl Context {
     }
 
     /// Whether this read has delayed a compaction for too long.
-    pub(in crate::api) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.reads_at.get().is_some_and(|at_main| at_main < self.overdue.get())
     }
 
     /// Grows `grant` to `bytes`, or to the most that a read may have. Waits a bounded time for that memory.
-    pub(in crate::api) async fn grow_to(
-        &self,
-        grant: &mut ReadMemoryReservation,
-        bytes: usize,
-    ) -> Result<(), TaskExit> {
+    pub(crate) async fn grow_to(&self, grant: &mut ReadMemoryReservation, bytes: usize) -> Result<(), TaskExit> {
         let deadline = Instant::now() + API_MEMORY_WAIT;
         while !grant.grow_to(bytes) {
             if Instant::now() >= deadline || self.is_overdue() {
@@ -150,7 +146,7 @@ impl Context {
     }
 
     /// Waits for the turn to scan the whole store. The wait does not count towards the task's time limit.
-    pub(in crate::api) async fn scan_turn(&self, kind: ScanKind) -> Result<ScanTurn, TaskExit> {
+    pub(crate) async fn scan_turn(&self, kind: ScanKind) -> Result<ScanTurn, TaskExit> {
         let queue = self.core.with_reads(|reads| reads.scans[kind as usize].clone());
         let check_open = || {
             self.reset_deadline();

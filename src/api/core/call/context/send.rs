@@ -1,21 +1,21 @@
 //! Sends a task's response as the client's send window opens.
 
 use super::{Context, TaskExit, TaskPriority};
-use crate::api::core::CallParts;
-use crate::api::core::call::caller::Caller;
-use crate::api::error;
-use crate::api::method::Method;
-use crate::api::read::memory::MemoryReserveResult;
+use crate::core::CallParts;
+use crate::core::call::caller::Caller;
+use crate::error;
 use crate::limits::API_PART_BYTES;
+use crate::method::Method;
+use crate::read::memory::MemoryReserveResult;
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_grpc_server::{Net, ResponseMemoryPermit};
+use ringd_log_core::mailbox::messages::RequestDropReason;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::{Net, ResponseMemoryPermit};
 
 impl CallParts<'_> {
     /// Responds with an encoded message, in parts if it is long. Fails if there is no memory to buffer it.
-    pub(in crate::api) fn respond_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
+    pub(crate) fn respond_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
         if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) {
             self.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
             return Ok(());
@@ -36,13 +36,13 @@ impl CallParts<'_> {
 
 impl Context {
     /// Counts a message of the response stream in the metrics.
-    pub(in crate::api) fn count_streamed(&self, method: Method, length: usize) {
+    pub(crate) fn count_streamed(&self, method: Method, length: usize) {
         self.core
             .with_calls(|parts, _| parts.calls.count_streamed(self.caller, method, length));
     }
 
     /// Waits until the stream has send capacity.
-    pub(in crate::api) async fn wait_writable(&self) -> Result<(), TaskExit> {
+    pub(crate) async fn wait_writable(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         loop {
             self.check_open()?;
@@ -62,7 +62,7 @@ impl Context {
 
     /// Waits for send capacity and for `bytes` of response memory, and reserves them. While it holds the reservation,
     /// the task must not wait for any other memory. `None` once the read has delayed a compaction for too long.
-    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<ResponseMemoryPermit>, TaskExit> {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Option<ResponseMemoryPermit>, TaskExit> {
         loop {
             self.check_open()?;
             if self.is_overdue() {
@@ -76,7 +76,7 @@ impl Context {
     }
 
     /// Sends a stream message as soon as there is send capacity. There is no time limit.
-    pub(in crate::api) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), TaskExit> {
+    pub(crate) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), TaskExit> {
         let (caller, length) = (self.caller, message.encoded_len());
         let send = || {
             self.core.with_calls(|parts, net| {
@@ -97,7 +97,7 @@ impl Context {
 
     /// Sends a unary response in parts, under flow control. The parts are copies, so that a queued part keeps no more
     /// memory alive than is accounted for.
-    pub(in crate::api) async fn send_whole(&self, message: Bytes) -> Result<(), TaskExit> {
+    pub(crate) async fn send_whole(&self, message: Bytes) -> Result<(), TaskExit> {
         let length = message.len();
         self.send(|net, caller| caller.begin_message(net, length))?;
         self.whole_response_started(&message);
@@ -107,7 +107,7 @@ impl Context {
 
     /// Sends the buffered rest of a response under flow control. Unpins the read's revision, since nothing more is
     /// read.
-    pub(in crate::api) async fn send_parts(&self, held: &[u8]) -> Result<(), TaskExit> {
+    pub(crate) async fn send_parts(&self, held: &[u8]) -> Result<(), TaskExit> {
         self.unpin_revision();
         for part in held.chunks(API_PART_BYTES) {
             self.wait_writable().await?;
@@ -117,11 +117,11 @@ impl Context {
     }
 
     /// Completes the call with OK.
-    pub(in crate::api) fn finish(&self) -> Result<(), TaskExit> {
+    pub(crate) fn finish(&self) -> Result<(), TaskExit> {
         self.send(|net, caller| caller.finish(net, &Status::OK))
     }
 
-    pub(in crate::api) fn send(
+    pub(crate) fn send(
         &self,
         act: impl FnOnce(&mut Net, Caller) -> Result<(), ringd_rpc::http::SendError>,
     ) -> Result<(), TaskExit> {
@@ -130,25 +130,25 @@ impl Context {
     }
 
     /// Completes the call with a response of any length. The task must then exit with [`TaskExit::HandedOver`].
-    pub(in crate::api) fn respond(&self, message: &impl Message) {
+    pub(crate) fn respond(&self, message: &impl Message) {
         self.core
             .with_calls(|parts, net| parts.respond(net, self.caller, message));
     }
 
     /// Passes a unary response, or a part of it that consists of whole fields, to the observers.
-    pub(in crate::api) fn observe_response(&self, fields: &[u8]) {
+    pub(crate) fn observe_response(&self, fields: &[u8]) {
         self.core
             .with_calls(|parts, _| parts.observers.response_encoded(self.caller, fields));
     }
 
     /// Records that a unary response of `length` bytes starts now.
-    pub(in crate::api) fn response_started(&self, length: usize) {
+    pub(crate) fn response_started(&self, length: usize) {
         self.core
             .with_calls(|parts, net| parts.calls.response_started(self.caller, net.now(), length));
     }
 
     /// Passes a whole unary response to the observers, and records that it starts now.
-    pub(in crate::api) fn whole_response_started(&self, message: &[u8]) {
+    pub(crate) fn whole_response_started(&self, message: &[u8]) {
         self.core.with_calls(|parts, net| {
             parts.observers.response_encoded(self.caller, message);
             parts.calls.response_started(self.caller, net.now(), message.len());

@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use ringd_base::injected_bug::{ServerBug, inject};
+use ringd_injected_bugs::{ServerBug, inject};
 
 const THREE: [u64; 3] = [7, 8, 9];
 const FIVE: [u64; 5] = [7, 8, 9, 10, 11];

@@ -1,7 +1,7 @@
 //! Members take their checkpoints at different times.
 
 use super::*;
-use crate::log_core::checkpoint::schedule::CHECKPOINT_LIGHT_INTERVAL;
+use crate::checkpoint::schedule::CHECKPOINT_LIGHT_INTERVAL;
 
 /// The ticks between two checkpoints of one member.
 fn interval() -> u128 {

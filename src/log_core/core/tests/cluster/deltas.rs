@@ -1,10 +1,10 @@
 //! Delta entries: their bases at apply, and members that cannot read them.
 
 use super::*;
-use crate::log_core::core::FatalError;
+use crate::core::FatalError;
 use bytes::Bytes;
-use ringd_base::io::medium::SeededRng;
 use ringd_config::value_deltas::ValueDeltas;
+use ringd_disk::medium::SeededRng;
 use ringd_proto::delta::{has_delta_entry, is_delta_entry};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::delta::fixtures::{encode, letters, update};

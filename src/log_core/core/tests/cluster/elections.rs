@@ -118,9 +118,7 @@ fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() 
         harness
             .core
             .health
-            .set_validator(crate::log_core::replication::incoming::RaftMessageValidator::new(
-                TICK, 1,
-            ));
+            .set_validator(crate::replication::incoming::RaftMessageValidator::new(TICK, 1));
     }
     cluster.lost.push(MessageType::MsgAppendResponse);
     cluster.begin_put(leader, "uncommitted");

@@ -1,8 +1,8 @@
 //! Members that are out of space or have alarms: as learners, and as a leader's successor.
 
 use super::*;
-use crate::log_core::mailbox::profile::SpaceShortage;
-use crate::log_core::space;
+use crate::mailbox::profile::SpaceShortage;
+use crate::space;
 use ringd_proto::etcdserverpb::AlarmType;
 
 impl Cluster {

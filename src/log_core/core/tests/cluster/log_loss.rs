@@ -1,8 +1,8 @@
 //! Detecting a lost log, and ignoring forged evidence of one.
 
 use super::*;
-use crate::log_core::core::FatalError;
-use crate::log_core::repair::log_loss::LOG_LOST_HEARTBEATS;
+use crate::core::FatalError;
+use crate::repair::log_loss::LOG_LOST_HEARTBEATS;
 
 /// A cluster in which follower 3 has lost its disk.
 fn cluster_with_wiped_member() -> (Cluster, u64) {

@@ -1,7 +1,7 @@
 //! Membership changes and leadership transfers.
 
 use super::*;
-use crate::log_core::mailbox::messages::MoveLeaderError;
+use crate::mailbox::messages::MoveLeaderError;
 
 fn add(id: u64) -> MemberChange {
     MemberChange::Add(Member {
@@ -276,7 +276,7 @@ fn move_leader_transfers_leadership() {
 fn committed_removal_of_the_last_voter_is_refused() {
     let mut cluster = Cluster::new(&[1]);
     cluster.elect();
-    let removal = crate::log_core::membership::conf_change::encode_replacement(1, 0, 7);
+    let removal = crate::membership::conf_change::encode_replacement(1, 0, 7);
     let harness = cluster.up.get_mut(&1).unwrap();
     let core = &mut harness.core;
     let before = core.cx.state.applied_index();

@@ -18,7 +18,7 @@ mod snapshots;
 mod stuck;
 
 use super::*;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use crate::mailbox::messages::{MemberChange, MemberChangeError};
 use crate::peer_protocol::messages::{TransportCommand, TransportEvent};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

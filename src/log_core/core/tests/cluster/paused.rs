@@ -3,8 +3,8 @@
 use super::snapshots::install_snapshot;
 use super::*;
 use crate::budget::MemoryBudget;
-use crate::log_core::core::tests::backlog::{keys_entry, slow_entry};
-use ringd_base::memory::Pool;
+use crate::core::tests::backlog::{keys_entry, slow_entry};
+use ringd_memory::pool::Pool;
 
 const INDEX_MAX: usize = 1 << 20;
 

@@ -1,7 +1,7 @@
 //! ReadIndex, and leases under a leader that may have been deposed.
 
 use super::*;
-use crate::log_core::requests::read_index::RAFT_READ_RETRY_TICKS;
+use crate::requests::read_index::RAFT_READ_RETRY_TICKS;
 
 /// A read is confirmed by a quorum and sees all earlier acknowledged writes.
 #[test]

@@ -1,7 +1,7 @@
 //! Members that replace WAL segments while they replicate: corrupt ones, and the only one on a full disk.
 
 use super::*;
-use crate::log_core::mailbox::scrub::RewritableCorruption;
+use crate::mailbox::scrub::RewritableCorruption;
 
 impl Cluster {
     fn apply(&mut self, id: u64, request: InternalRaftRequest) {

@@ -1,12 +1,12 @@
 //! Raft snapshots between members, including crashes at each step of the installation.
 
 use super::*;
+use crate::boot::directory::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::core::FatalError;
 use crate::limits::SNAPSHOT_CATCHUP_TIME;
-use crate::log_core::boot::directory::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
-use crate::log_core::core::FatalError;
 use crate::peer_protocol::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult};
-use ringd_base::io::disk::OpenMode;
+use ringd_disk::disk::OpenMode;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::backend::{
     EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImporter,
@@ -405,11 +405,11 @@ impl Disk for RecordingDisk {
         self.disk.submit(token, operation);
     }
 
-    fn poll(&mut self, completions: &mut Vec<ringd_base::io::disk::DiskCompletion>) {
+    fn poll(&mut self, completions: &mut Vec<ringd_disk::disk::DiskCompletion>) {
         self.disk.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<ringd_base::io::disk::DiskCompletion>) {
+    fn wait(&mut self, completions: &mut Vec<ringd_disk::disk::DiskCompletion>) {
         self.disk.wait(completions);
     }
 }
@@ -427,7 +427,7 @@ fn rule_9_rename_is_durable_before_the_wal_restarts() {
     let (from, to) = (snap(RECEIVED_FILE), snap(INSTALLING_FILE));
     disk.call(Operation::Rename { from, to }).unwrap();
     let mut recorded = RecordingDisk { disk, done: Vec::new() };
-    crate::log_core::snapshots::startup::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();
+    crate::snapshots::startup::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();
     let first = |name: &str| recorded.done.iter().position(|(operation, _)| *operation == name);
     let synced = recorded.done.iter().position(|(operation, path)| {
         *operation == "sync directory" && path.as_deref() == Some(Path::new("/data/member/snap"))

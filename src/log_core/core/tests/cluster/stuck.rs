@@ -1,7 +1,7 @@
 //! Members whose watchdog reports a late or stuck serve core, and other leaders that cannot renew leases.
 
 use super::*;
-use crate::log_core::leases::hold::LEASE_HOLD_MAX;
+use crate::leases::hold::LEASE_HOLD_MAX;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 
 const LEASE: i64 = 77;

@@ -5,12 +5,12 @@
 //! [`RECEIVED_FILE`] when it is complete, and is then installed like any other snapshot (safety rules 9 and 37).
 
 use super::{discard, log_leftover, remove};
+use crate::boot::directory::{PARTIAL_FILE, RECEIVED_FILE};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::snapshots::SNAPSHOT_WRITE_BYTES;
-use crate::log_core::boot::directory::{PARTIAL_FILE, RECEIVED_FILE};
 use bytes::Bytes;
-use ringd_base::io::buffer::AlignedBuffer;
-use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_storage::limits::pages::{MEMBERSHIP_MAX_BYTES, PAGE_BYTES};
 use ringd_storage::pages::{

@@ -1,8 +1,8 @@
 //! Tests of receiving a native snapshot on a disk that crashes and fills up.
 
 use super::*;
-use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
-use ringd_base::io::memory::MemoryDisk;
+use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_disk::memory::MemoryDisk;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_storage::pages::{CheckpointInput, KeyVersionToStore, PageStreamExporter, PageStreamStep, RecordId};
 use ringd_storage::pages::{Options, StateMachineMetadata};
@@ -34,7 +34,7 @@ fn source(membership: &'static str) -> PageStore {
         membership: membership.into(),
         ..StateMachineMetadata::default()
     };
-    let mut random = ringd_base::io::medium::SeededRng::new(1);
+    let mut random = ringd_disk::medium::SeededRng::new(1);
     let record = move |main| KeyVersionToStore {
         id: RecordId::new(main, 0),
         key: format!("key{main}").into(),

@@ -2,21 +2,21 @@
 
 mod snapshot;
 
-pub(in crate::peers) use snapshot::read_snapshot_message;
+pub(crate) use snapshot::read_snapshot_message;
 
 use super::clock;
 use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, ShortHttpResponse};
 use super::{TransportState, write};
 use crate::limits::transport::{BODIES_MESSAGES_MAX, SERVED_CONNECTIONS_MAX};
-use crate::peers::transport::identity::{
+use crate::transport::identity::{
     DELTAS_PIPELINE_PATH, NATIVE_PATH, PAGE_NOT_FOUND, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id,
     truncated,
 };
-use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::streams::StreamExtensions;
+use crate::transport::outbox::PeerChannelKind;
+use crate::transport::streams::StreamExtensions;
 use raft::eraftpb::Message;
-use ringd_engine::peer_protocol::{validate, wire};
+use ringd_log_core::peer_protocol::{validate, wire};
 use ringd_rpc::http::http1::Request;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use std::cell::Cell;
@@ -76,10 +76,7 @@ async fn route(
     }
 }
 
-pub(in crate::peers) async fn finish(
-    mut served: IncomingConnection,
-    response: ShortHttpResponse,
-) -> Option<IncomingConnection> {
+pub(crate) async fn finish(mut served: IncomingConnection, response: ShortHttpResponse) -> Option<IncomingConnection> {
     served.respond(response).await.ok()?;
     (!served.connection.is_closed()).then_some(served)
 }
@@ -93,24 +90,24 @@ async fn probing(served: IncomingConnection) -> Option<IncomingConnection> {
     finish(served, response).await
 }
 
-pub(in crate::peers) fn not_allowed(allowed: &str) -> ShortHttpResponse {
+pub(crate) fn not_allowed(allowed: &str) -> ShortHttpResponse {
     ShortHttpResponse::error(405, "Method Not Allowed").with("Allow", allowed)
 }
 
 /// A request header's value.
-pub(in crate::peers) fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
     let value = request.get(&name.to_ascii_lowercase())?;
     std::str::from_utf8(value).ok().map(str::trim)
 }
 
 /// The sender ID that a request claims, for log lines.
-pub(in crate::peers) fn sender(request: &Request) -> String {
+pub(crate) fn sender(request: &Request) -> String {
     header(request, field::FROM).map_or_else(|| "unknown".to_string(), truncated)
 }
 
 /// The checks shared by pipeline and snapshot requests: method, version and cluster ID. Adds an unknown sender as a
 /// remote.
-pub(in crate::peers) fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), ShortHttpResponse> {
+pub(crate) fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), ShortHttpResponse> {
     if request.method != "POST" {
         return Err(not_allowed("POST"));
     }
@@ -121,7 +118,7 @@ pub(in crate::peers) fn admit(inner: &Rc<TransportState>, request: &Request) -> 
     Ok(())
 }
 
-pub(in crate::peers) fn check_compatible(inner: &TransportState, request: &Request) -> Result<(), ShortHttpResponse> {
+pub(crate) fn check_compatible(inner: &TransportState, request: &Request) -> Result<(), ShortHttpResponse> {
     inner
         .local
         .check_compatible(|name| header(request, name))
@@ -241,7 +238,7 @@ fn process(inner: &TransportState, request: &Request, message: Message) -> Short
     ShortHttpResponse::empty(204)
 }
 
-pub(in crate::peers) fn validate_message(
+pub(crate) fn validate_message(
     inner: &TransportState,
     request: &Request,
     message: &Message,

@@ -1,12 +1,12 @@
 //! The handler of etcd's `/raft/snapshot`: reads and validates the `MsgSnap`, and passes the database that follows it
-//! to the [`PeerMessageSink`](crate::peers::transport::PeerMessageSink).
+//! to the [`PeerMessageSink`](crate::transport::PeerMessageSink).
 
 use super::{BodyMemoryReservation, admit, finish, sender, validate_message, with_cluster_id};
 use crate::limits::transport::SNAPSHOT_MESSAGE_BYTES_MAX;
-use crate::peers::transport::driver::TransportState;
-use crate::peers::transport::driver::served::{IncomingConnection, ShortHttpResponse, SnapshotBody};
+use crate::transport::driver::TransportState;
+use crate::transport::driver::served::{IncomingConnection, ShortHttpResponse, SnapshotBody};
 use raft::eraftpb::{Message, MessageType};
-use ringd_engine::peer_protocol::codec::{MessageDecoder, PeerStreamMessage};
+use ringd_log_core::peer_protocol::codec::{MessageDecoder, PeerStreamMessage};
 use ringd_rpc::http::http1::Request;
 use std::io;
 use std::rc::Rc;
@@ -81,7 +81,7 @@ pub(super) async fn receive(
 }
 
 /// Reads the `MsgSnap` at the start of a snapshot body, and the bytes after it. `None` if it is another message type.
-pub(in crate::peers) async fn read_snapshot_message(
+pub(crate) async fn read_snapshot_message(
     inner: &TransportState,
     served: &mut IncomingConnection,
 ) -> io::Result<Option<(Message, bytes::Bytes)>> {

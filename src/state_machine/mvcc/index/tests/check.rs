@@ -3,7 +3,7 @@
 use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::node::{INNER_CHILDREN, IndexTreeNode, NodeKind};
 use crate::mvcc::index::{IndexWriter, KeyIndexReader, KeyIndexTree, KeyVersionMetadata};
-use ringd_base::memory::allocation_bytes as cost;
+use ringd_memory::pool::allocation_bytes as cost;
 use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 

@@ -20,7 +20,7 @@ use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use entry_cache::{IndexEntryCache, KeyHash};
-use ringd_base::memory::allocation_bytes as cost;
+use ringd_memory::pool::allocation_bytes as cost;
 use ringd_proto::interval::RangeEnd;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use std::ops::ControlFlow;

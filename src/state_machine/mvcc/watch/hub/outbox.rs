@@ -13,8 +13,8 @@ use crate::mvcc::watch::transfer::{
 use crate::mvcc::watch::watch::{StreamId, Watch, WatchDeliveryState};
 use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, WatchResponseSink};
 use bytes::Bytes;
-use ringd_base::limits::GRPC_SEND_BYTES_MAX;
 use ringd_storage::pages::ReadFailure;
+use ringd_wire_format::GRPC_SEND_BYTES_MAX;
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -8,7 +8,7 @@ use crate::state::backend::names;
 use crate::state::backend::row::{ConfState, Row};
 use crate::state::legacy::V2Store;
 use crate::state::members::Member;
-use ringd_base::io::disk::Disk;
+use ringd_disk::disk::Disk;
 use ringd_storage::bbolt::ValueOrBucket;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -4,7 +4,7 @@ use super::host::{OWN, Phase, UNKNOWN_PEER, host_of};
 use super::state::Site;
 use super::volumes::{move_away, request_recovery};
 use crate::cluster::InjectedBug;
-use ringd_engine::assembly::obstacle::{DataCopy, LostMajority, Obstacle};
+use ringd_log_core::assembly::obstacle::{DataCopy, LostMajority, Obstacle};
 
 /// The operator follows advice that has stood for this long.
 const READING_US: u64 = 3_000_000;

@@ -6,8 +6,8 @@ use super::volumes::value_of;
 use crate::load::request;
 use crate::model::Op;
 use prost::Message;
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
 use ringd_flow::WriteCost;
+use ringd_log_core::mailbox::messages::{Reply, Request};
 use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 

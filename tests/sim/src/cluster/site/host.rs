@@ -1,11 +1,11 @@
 //! An address with a volume, flags and a supervised process.
 
 use crate::cluster::member::Member;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_engine::assembly::known_peers::KnownPeers;
-use ringd_engine::assembly::obstacle::Obstacle;
-use ringd_engine::assembly::presence::{BootstrapFlags, JoiningMember, Presence, Seat};
-use ringd_engine::log_core::core::LogCore;
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::assembly::known_peers::KnownPeers;
+use ringd_log_core::assembly::obstacle::Obstacle;
+use ringd_log_core::assembly::presence::{BootstrapFlags, JoiningMember, Presence, Seat};
+use ringd_log_core::core::LogCore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 

@@ -2,7 +2,7 @@
 
 use crate::driver::stream;
 use Incident::*;
-use ringd_base::io::medium::SeededRng;
+use ringd_disk::medium::SeededRng;
 
 /// An action of the operator, or a fault. Hosts are numbered from 1, and a list of length `n` has the first `n`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

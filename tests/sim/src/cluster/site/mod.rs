@@ -18,13 +18,12 @@ mod volumes;
 
 use super::{InjectedBug, SimulationFailure};
 pub use incidents::{Incident, UnknownPeer, draw_incidents};
-use ringd_base::injected_bug;
 use state::Site;
 pub use state::SiteStats;
 
 /// Runs the incidents on a site without any data.
 pub fn run(seed: u64, canary: InjectedBug, incidents: &[Incident]) -> Result<SiteStats, SimulationFailure> {
-    injected_bug::inject(canary.server_bug());
+    ringd_injected_bugs::inject(canary.server_bug());
     let mut site = Site::new(seed, canary);
     let result = incidents.iter().try_for_each(|incident| site.cause(*incident));
     match result.and_then(|()| site.check_copies()) {

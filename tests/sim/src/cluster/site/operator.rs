@@ -5,10 +5,10 @@ use super::host::{ALL, OWN, UNKNOWN_PEER};
 use super::incidents::{Incident, UnknownPeer};
 use super::state::{PROBE_INTERVAL_US, Site, TICK_US, TOKEN};
 use super::volumes::{restore, writes_on};
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_engine::consensus::replica::Identity;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::log_core::mailbox::messages::{MemberChange, Request};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::consensus::replica::Identity;
+use ringd_log_core::core::LogCore;
+use ringd_log_core::mailbox::messages::{MemberChange, Request};
 
 /// The operator stops waiting once nothing has happened for the first time, and at the latest after the second.
 const QUIET_US: u64 = 12_000_000;

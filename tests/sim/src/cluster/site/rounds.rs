@@ -3,12 +3,12 @@
 use super::host::{Phase, host_of, seat};
 use super::state::{Site, TICK_US};
 use super::transport::{Link, PROXY_BODY};
-use ringd_engine::assembly::obstacle::Obstacle;
-use ringd_engine::assembly::plan::{JoiningStep, MemberStep};
-use ringd_engine::assembly::presence::{JoiningMember, MemberReport, Presence};
-use ringd_engine::assembly::volume::MemberVolume;
-use ringd_engine::log_core::boot::backup;
-use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_log_core::assembly::obstacle::Obstacle;
+use ringd_log_core::assembly::plan::{JoiningStep, MemberStep};
+use ringd_log_core::assembly::presence::{JoiningMember, MemberReport, Presence};
+use ringd_log_core::assembly::volume::MemberVolume;
+use ringd_log_core::boot::backup;
+use ringd_log_core::mailbox::messages::Request;
 
 impl Site {
     /// Asks a host's peers, or acts on their responses, which are outdated by then.

@@ -4,12 +4,12 @@ use super::host::seat;
 use super::state::Site;
 use crate::cluster::world::snapshots::{SnapshotTransfer, directory};
 use raft::eraftpb::Message;
-use ringd_engine::assembly::presence::proves_removal;
-use ringd_engine::consensus::replica::Identity;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::log_core::snapshots::receiver::{self, SnapshotReceiver};
-use ringd_engine::peer_protocol::messages::{SnapshotInstallDecision, TransportEvent};
+use ringd_log_core::assembly::presence::proves_removal;
+use ringd_log_core::consensus::replica::Identity;
+use ringd_log_core::core::LogCore;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::peer_protocol::messages::{SnapshotInstallDecision, TransportEvent};
+use ringd_log_core::snapshots::receiver::{self, SnapshotReceiver};
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::features::FeatureSet;
 

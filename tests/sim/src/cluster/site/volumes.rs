@@ -2,11 +2,11 @@
 
 use super::host::{Host, seat};
 use crate::member::data_directory;
-use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
-use ringd_base::io::faulty::FaultyDisk;
 use ringd_config::assembly::{InitialSnapshot, RestoredRevision};
-use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
-use ringd_engine::log_core::boot::backup::{self, BackupError};
+use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
+use ringd_log_core::boot::backup::{self, BackupError};
 use ringd_state_machine::state::identity::member_id;
 use ringd_state_machine::state::members::initial_members;
 use std::collections::BTreeSet;

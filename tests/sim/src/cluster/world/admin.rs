@@ -2,7 +2,7 @@
 
 use crate::cluster::SimulatedCluster;
 use crate::cluster::member::{Member, member_record};
-use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, Reply, Request};
+use ringd_log_core::mailbox::messages::{MemberChange, MemberChangeError, Reply, Request};
 use ringd_state_machine::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 6;

@@ -7,9 +7,9 @@ use crate::cluster::audit::LeaderAtMemberChange;
 use crate::cluster::roles::LEARNERS_MAX;
 use crate::model::Op;
 use ringd_config::membership::LearnerRole;
-use ringd_engine::assembly::presence::{Applicant, Seat};
-use ringd_engine::log_core::AutopilotAction;
-use ringd_engine::log_core::mailbox::messages::{MemberChange, Request};
+use ringd_log_core::AutopilotAction;
+use ringd_log_core::assembly::presence::{Applicant, Seat};
+use ringd_log_core::mailbox::messages::{MemberChange, Request};
 use ringd_state_machine::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 8;

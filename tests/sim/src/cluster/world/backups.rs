@@ -6,8 +6,8 @@
 
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::observe::{KeyVersionReader, published};
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::mailbox::messages::{Reply, Request};
 use ringd_state_machine::state_table::Operation;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,9 +7,9 @@ use crate::cluster::member::Member;
 use crate::deltas::request_in;
 use crate::model::Op;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::peer_protocol::messages::TransportEvent;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

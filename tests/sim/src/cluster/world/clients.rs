@@ -8,10 +8,10 @@ use crate::load::{LONG_TTL_S, SHORT_LEASES, SHORT_TTL_S, range_request, request}
 use crate::model::{ExpectedResponse, Op};
 use crate::observe::published;
 use prost::Message as _;
-use ringd_engine::log_core::core::LogCore;
-use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
-use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd_flow::WriteCost;
+use ringd_log_core::core::LogCore;
+use ringd_log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use ringd_log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd_proto::etcdserverpb::{RangeRequest, RequestHeader};
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::revision::Revision;

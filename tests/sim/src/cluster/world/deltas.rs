@@ -2,7 +2,7 @@
 
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use raft::eraftpb::{Entry, Message};
-use ringd_engine::peer_protocol::messages::TransportEvent;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
 use ringd_proto::delta::{has_delta_entry, is_delta_entry};
 use ringd_state_machine::state::features::ClusterFeature;
 

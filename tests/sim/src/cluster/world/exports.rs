@@ -5,11 +5,11 @@ use super::corruption::{contents, files_in, segment_name};
 use crate::cluster::SimulatedCluster;
 use crate::cluster::ledger::AppliedLog;
 use crate::member::data_directory;
-use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_base::io::file_system::{FileLock, FileStatus, FileSystem};
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::conversion::{self, ImportExportSummary, SnapAndWalDirs};
+use ringd_conversion::{ImportExportSummary, SnapAndWalDirs};
+use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_disk::file_system::{FileLock, FileStatus, FileSystem};
+use ringd_disk::medium::SeededRng;
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use ringd_storage::wal::offline::SegmentReader;
@@ -125,7 +125,7 @@ fn export(mut disk: FaultyDisk, wal: &Path) -> Option<(ImportExportSummary, Faul
     let files = CopiedFiles(Arc::new(Mutex::new(disk)));
     let directories = SnapAndWalDirs::new(files.clone(), &data_directory(), wal);
     let progress = &mut |_, _| ControlFlow::Continue(());
-    let summary = conversion::export(&mut source, &directories, MinorVersion::ours(), progress).ok()?;
+    let summary = ringd_conversion::export(&mut source, &directories, MinorVersion::ours(), progress).ok()?;
     Some((summary, files.lock().clone()))
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::SimulatedCluster;
 use crate::cluster::network::NetworkConditions;
-use ringd_engine::consensus::node::quorum;
+use ringd_log_core::consensus::node::quorum;
 
 /// The time from one fault to the next: the fault, and the timeout of the requests that it has stranded.
 const EPISODE_US: u64 = 7_000_000;

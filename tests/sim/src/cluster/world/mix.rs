@@ -12,8 +12,8 @@ use crate::driver::stream;
 use crate::load::WorkloadProfile;
 use crate::swarm::SeedDerivedConfig;
 use Feature::*;
-use ringd_base::io::medium::SeededRng;
 use ringd_config::membership::LearnerRole;
+use ringd_disk::medium::SeededRng;
 use std::collections::BTreeMap;
 
 /// The most bytes that large requests write in a swarm run of several members.

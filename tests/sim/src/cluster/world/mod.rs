@@ -43,12 +43,11 @@ use pods::StatefulSet;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 use rewrites::RewriteObserver;
-use ringd_base::injected_bug;
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::assembly::volume::SetAside;
-use ringd_engine::log_core::core::{FatalError, LogCore};
-use ringd_engine::log_core::mailbox::messages::MemberChange;
-use ringd_engine::peer_protocol::messages::TransportEvent;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::assembly::volume::SetAside;
+use ringd_log_core::core::{FatalError, LogCore};
+use ringd_log_core::mailbox::messages::MemberChange;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
 use ringd_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use script::Step;
 use snapshots::SnapshotTransfer;
@@ -141,7 +140,7 @@ pub fn run_script(
 
 impl SimulatedCluster {
     fn new(seed: u64, canary: InjectedBug, features: &[Feature], is_scripted: bool) -> SimulatedCluster {
-        injected_bug::inject(canary.server_bug());
+        ringd_injected_bugs::inject(canary.server_bug());
         let plan = mix::configure(seed, features, canary, is_scripted);
         let (count, swarm) = (plan.initial_members, plan.swarm);
         let initial_members: Vec<u64> = (1..=count).collect();

@@ -5,14 +5,14 @@ use super::snapshots::{SEND_TIMEOUT_US, directory};
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::member::page_file;
 use raft::eraftpb::Message;
-use ringd_base::io::disk::{Disk, DiskCompletion, Operation};
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_engine::consensus::position::EntryIndexAndTerm;
-use ringd_engine::log_core::boot::directory::RECEIVED_FILE;
-use ringd_engine::log_core::snapshots::receiver::native::{
+use ringd_disk::disk::{Disk, DiskCompletion, Operation};
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::boot::directory::RECEIVED_FILE;
+use ringd_log_core::consensus::position::EntryIndexAndTerm;
+use ringd_log_core::peer_protocol::messages::{StoredCheckpoint, TransportCommand, TransportEvent};
+use ringd_log_core::snapshots::receiver::native::{
     NativeReceiveError, NativeReceiver, PageStreamHead, SnapshotRequirements, discard_partial,
 };
-use ringd_engine::peer_protocol::messages::{StoredCheckpoint, TransportCommand, TransportEvent};
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_storage::pages::{CheckpointInput, Options, PageStore, PageStreamExporter, PageStreamStep};
 

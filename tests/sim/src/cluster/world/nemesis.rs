@@ -3,9 +3,9 @@
 use crate::cluster::network::NetworkConditions;
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::SHORT_LEASES;
-use ringd_base::io::faulty::DiskFaultRule;
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::peer_protocol::messages::TransportEvent;
+use ringd_disk::faulty::DiskFaultRule;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::peer_protocol::messages::TransportEvent;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 
 use super::corruption::scrub_step;
 use crate::cluster::{InjectedBug, SimulatedCluster};
-use ringd_base::io::faulty::DiskFaultRule;
-use ringd_engine::log_core::mailbox::scrub::ScrubTargets;
-use ringd_engine::log_core::repair::scrub::{ScrubStep, Scrubber};
+use ringd_disk::faulty::DiskFaultRule;
+use ringd_log_core::mailbox::scrub::ScrubTargets;
+use ringd_log_core::repair::scrub::{ScrubStep, Scrubber};
 
 /// The least time between two steps of a member's scrubber, in which its log core runs on.
 const SCRUB_STEP_US: u64 = 100_000;

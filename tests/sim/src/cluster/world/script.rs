@@ -8,7 +8,7 @@ use crate::cluster::network::NetworkConditions;
 use crate::cluster::{RunStats, SimulatedCluster};
 use crate::member::page_file;
 use crate::model::Op;
-use ringd_engine::log_core::mailbox::messages::{MemberChange, Request};
+use ringd_log_core::mailbox::messages::{MemberChange, Request};
 use ringd_proto::ringdpb::standby_change_request::Action;
 
 /// A step of a script. Its first number is a member's ID, and times are in simulated milliseconds. A script begins

@@ -6,8 +6,8 @@
 
 use crate::cluster::SimulatedCluster;
 use crate::model::Op;
-use ringd_base::io::medium::SeededRng;
-use ringd_engine::consensus::node::quorum;
+use ringd_disk::medium::SeededRng;
+use ringd_log_core::consensus::node::quorum;
 
 const ELECTION_TIMEOUT_US: u64 = 1_000_000;
 /// The times that a sync may take. Repeats increase the probability.

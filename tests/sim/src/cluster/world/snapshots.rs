@@ -7,13 +7,13 @@ use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::member::page_file;
 use crate::observe::load_page;
 use raft::eraftpb::Message;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_engine::limits::snapshots::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
-use ringd_engine::log_core::snapshots::receiver::{self, SnapshotReceiver};
-use ringd_engine::peer_protocol::messages::{
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::limits::snapshots::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
+use ringd_log_core::peer_protocol::messages::{
     ReceivedSnapshot, RepairFailure, RepairRequest, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent,
 };
-use ringd_engine::peer_protocol::validate;
+use ringd_log_core::peer_protocol::validate;
+use ringd_log_core::snapshots::receiver::{self, SnapshotReceiver};
 use ringd_state_machine::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use ringd_storage::pages::{PageCache, ReadFailure};
 use std::path::PathBuf;

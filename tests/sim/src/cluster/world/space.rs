@@ -6,7 +6,7 @@ use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::{LONG_TTL_S, request};
 use crate::model::Op;
 use raft::eraftpb::{Entry, MessageType};
-use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::messages::Request;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 

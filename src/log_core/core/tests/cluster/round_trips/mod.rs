@@ -3,9 +3,9 @@
 mod pacing;
 
 use super::*;
-use crate::log_core::requests::read_pacer::READ_ROUNDS_PER_ROUND_TRIP;
 use crate::peer_protocol::wire;
-use ringd_base::injected_bug::{ServerBug, inject};
+use crate::requests::read_pacer::READ_ROUNDS_PER_ROUND_TRIP;
+use ringd_injected_bugs::{ServerBug, inject};
 use ringd_proto::etcdserverpb::{AuthRoleAddRequest, RequestHeader};
 use std::num::NonZeroU64;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{ROUND_HELD_BYTES_MAX, ROUND_SPACING_MAX};
-use crate::log_core::requests::round_pacer::ROUND_PACER_PERIOD;
+use crate::requests::round_pacer::ROUND_PACER_PERIOD;
 
 /// In steps.
 const SPACING: u32 = (ROUND_SPACING_MAX.as_micros() / STEP.as_micros()) as u32;

@@ -2,11 +2,11 @@
 
 use super::{PresenceSample, Process, seat};
 use crate::cluster::SimulatedCluster;
-use ringd_engine::assembly::obstacle::Obstacle;
-use ringd_engine::assembly::plan::MemberStep;
-use ringd_engine::assembly::presence::{MemberReport, Presence};
-use ringd_engine::assembly::volume::SetAside;
-use ringd_engine::log_core::AutopilotAction;
+use ringd_log_core::AutopilotAction;
+use ringd_log_core::assembly::obstacle::Obstacle;
+use ringd_log_core::assembly::plan::MemberStep;
+use ringd_log_core::assembly::presence::{MemberReport, Presence};
+use ringd_log_core::assembly::volume::SetAside;
 use ringd_state_machine::state::members::Member as MemberRecord;
 
 /// Without faults, the pods must have assembled within this time.

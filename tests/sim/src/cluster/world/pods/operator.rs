@@ -4,11 +4,11 @@ use super::checks::{ASSEMBLY_TIMEOUT_US, lacks_quorum};
 use super::{PODS_MAX, Process, seat};
 use crate::cluster::SimulatedCluster;
 use crate::member::data_directory;
-use ringd_base::io::disk::Operation;
-use ringd_base::io::faulty::FaultyDisk;
-use ringd_engine::assembly::presence::Applicant;
-use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
-use ringd_engine::log_core::mailbox::messages::MemberChange;
+use ringd_disk::disk::Operation;
+use ringd_disk::faulty::FaultyDisk;
+use ringd_log_core::assembly::presence::Applicant;
+use ringd_log_core::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
+use ringd_log_core::mailbox::messages::MemberChange;
 use ringd_state_machine::state::members::Member as MemberRecord;
 
 const OPERATOR_INTERVAL_US: u64 = 500_000;

@@ -5,8 +5,8 @@ use super::{CHECKPOINT_DUE_US, ID, SECOND_US};
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::{SHORT_LEASES, noise, request};
 use crate::model::Op;
-use ringd_engine::log_core::mailbox::leases::LeaseOperation;
-use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::leases::LeaseOperation;
+use ringd_log_core::mailbox::messages::Request;
 use ringd_storage::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 
 /// How late a lease may expire. A lost revocation is proposed again after three seconds.
