@@ -73,7 +73,7 @@
 //! `requests` owns the parts in `changes`, `attributes` and `recovery`, because they propose entries, and `health` owns
 //! the part in `removal`. The member list and the set of features are replicated, and so belong to the state machine
 //! (`state::members`, `state::features`). Profiles travel over HTTP, so a serve core polls them
-//! (`api::peers::profiles`). A joining member has no log core yet, so its side is in the engine's `assembly`.
+//! (`api::peers::profiles`). A joining member has no log core yet, so its side is in `assembly`.
 //!
 //! # Tests
 //!

@@ -1,4 +1,4 @@
-//! The engine's part in replacing a member's state by a peer's snapshot (safety rules 9 and 37). The top comment of
+//! The log core's part in replacing a member's state by a peer's snapshot (safety rules 9 and 37). The top comment of
 //! `src/peers/snapshots` describes the whole mechanism, with the transfer, its invariants and its tests.
 //!
 //! 1. `receiver` writes the snapshot and makes it a durable page file under a temporary name. Its functions block, so

@@ -50,13 +50,13 @@
 //! | `install` | receiver | admits one snapshot at a time; phases 3 and 4 |
 //! | [`native`] | both | the offer, the page stream, and when a transfer resumes or gives up |
 //!
-//! The timeouts are in `limits::snapshots`, except for `SNAPSHOT_IO_TIMEOUT` in `limits::transport`, the engine's
+//! The timeouts are in `limits::snapshots`, except for `SNAPSHOT_IO_TIMEOUT` in `limits::transport`, the log core's
 //! `SNAPSHOT_ACCEPT_TIMEOUT`, and those that only one file uses. `peers::bridge` calls `send`, and sets the rate limit
 //! of a bbolt snapshot. These parts lie in other layers:
 //!
-//! * The engine has whatever the simulation must run without sockets. `log_core::snapshots::receiver` writes, verifies,
-//!   converts and renames the files, and `log_core::snapshots::startup` completes an installation. Raft decides when a
-//!   snapshot is sent, and `log_core::checkpoint::retention` keeps the entries after it.
+//! * The log core has whatever the simulation must run without sockets. `log_core::snapshots::receiver` writes,
+//!   verifies, converts and renames the files, and `log_core::snapshots::startup` completes an installation. Raft
+//!   decides when a snapshot is sent, and `log_core::checkpoint::retention` keeps the entries after it.
 //! * The checks of a snapshot's contents are separate for each format, and end in `NativeReceiver::finish` and
 //!   `SnapshotReceiver::finish`. A leader whose native snapshot fails such a check sends bbolt next.
 //! * The checks against the member's state are in `log_core::health`, and do not read the file. `handle_snapshot`
@@ -70,7 +70,7 @@
 //!
 //! In `tests/blackbox/cluster`, `native_snapshots.rs` kills, freezes and disconnects real members during transfers,
 //! `snapshots.rs` exchanges bbolt with etcd, and `peer_transport` runs `send` with a mock database. The simulation does
-//! not run this folder. It runs the engine's parts with a model of the transfer
+//! not run this folder. It runs the log core's parts with a model of the transfer
 //! (`tests/sim/src/cluster/world/native.rs`). The unit tests of the checks are in
 //! `log_core::snapshots::receiver::native::tests` and `log_core::core::tests::cluster::snapshots`.
 

@@ -14,7 +14,8 @@
 //! 2. Then the acceptor takes over, at first only for peers, because members that start together compare their hashes
 //!    with each other. `gate` holds the raft requests among those of peers until the log core has named the members.
 //!
-//! The gate for gRPC clients (`grpc_server::table::gate`) is a separate mechanism, which also closes while a member runs.
+//! The gate for gRPC clients (`grpc_server::table::gate`) is a separate mechanism, which also closes while a member
+//! runs.
 
 pub mod client;
 pub(super) mod gate;

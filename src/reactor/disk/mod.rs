@@ -1,4 +1,4 @@
-//! The real disks behind `io::disk::Disk`: [`IoUringDisk`] on an io_uring ring, [`ThreadPoolDisk`] on blocking threads.
+//! The real disks behind `disk::Disk`: [`IoUringDisk`] on an io_uring ring, [`ThreadPoolDisk`] on blocking threads.
 //!
 //! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported or needs
 //! more than 4 KiB of alignment.

@@ -1,4 +1,5 @@
-//! The I/O of `--initial-cluster-state=auto`. [`ringd_log_core::assembly`] explains the mechanism and decides each step.
+//! The I/O of `--initial-cluster-state=auto`. [`ringd_log_core::assembly`] explains the mechanism and decides each
+//! step.
 //!
 //! * `joining` loops until a member without data has bootstrapped a cluster or was added to one. It runs before the
 //!   cores start, while the startup listener sends the `responses`.

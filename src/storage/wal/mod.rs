@@ -51,8 +51,8 @@
 //! 4. It rewrites the last batch and zeroes the space after it, since a sync may have failed in an earlier process.
 //!
 //! This module knows neither raft's rules nor the page store, and of an entry's payload only whether it is a delta
-//! entry. So the engine decides what may be sent once a ticket is durable (`consensus`), which entries a checkpoint has
-//! released (rule 5), and whether a corrupt WAL is repaired from peers (rule 41). `docs/internals/wal.md` has the
+//! entry. So the log core decides what may be sent once a ticket is durable (`consensus`), which entries a checkpoint
+//! has released (rule 5), and whether a corrupt WAL is repaired from peers (rule 41). `docs/internals/wal.md` has the
 //! assumptions about the disk.
 //!
 //! # Files

@@ -6,7 +6,7 @@
 //! | `offer` | leader | repeats the offer until it has an outcome |
 //! | `routes` | both | validates the requests for `/raft/native` and the paths below it |
 //! | `transfers` | both | starts a fetch for an offer, and finds the checkpoint for a peer's fetch |
-//! | `fetch` | receiver | pulls the stream over as many connections as it takes, and has the engine write it |
+//! | `fetch` | receiver | pulls the stream over as many connections as it takes, and has the log core write it |
 //! | `page_request` | receiver | one of those connections |
 //! | `source` | source | pins a checkpoint, and reads its pages |
 //!

@@ -9,8 +9,8 @@
 //!
 //! A stream that only waits for the next flush pauses its batch for one loop iteration. A stream whose socket or
 //! flow-control window is full makes its watchers unsynced. `mvcc::watch::hub::backlog` distinguishes the two kinds of
-//! lag, and only lag that the server causes throttles writes. A stalled watcher has no time limit; `grpc_server::stalled`
-//! bounds the memory of all of them.
+//! lag, and only lag that the server causes throttles writes. A stalled watcher has no time limit;
+//! `grpc_server::stalled` bounds the memory of all of them.
 
 use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SHORT_BATCH_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
