@@ -3,7 +3,7 @@
 //! Both directions copy the database as it is, at its applied index, and write a new WAL that starts there and holds
 //! all later entries with the term and vote. Nothing is applied here: the server that starts next replays that WAL as
 //! after any restart. The new files are built beside the old ones, and `switch` exchanges them so that a crash at any
-//! point leaves one complete state. `docs/reference/import.md` describes the states of a directory.
+//! point leaves one complete state. `docs/start/migration.md` describes the states of a directory.
 //!
 //! Everything here blocks, and reaches files only through `disk::file_system`, so that it also runs on the simulated
 //! disk. The caller holds ringd's lock on the data directory.

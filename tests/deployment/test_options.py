@@ -141,7 +141,7 @@ class Options(unittest.TestCase):
             release = Release(node)
             release.apply(replicaCount=1, auth={"rbac": {"existingSecret": "ringd-root"}, "client": WITHOUT_TLS})
 
-            page = (ROOT / "docs/start/bitnami.md").read_text()
+            _, page = (ROOT / "docs/start/helm.md").read_text().split("## Move from Bitnami's etcd chart")
             page = page.replace("$OLD", f"{old}:2379").replace("$NEW", f"{release.host(0)}:2379")
             replicate, status, switchover = map(str.split, re.findall(r"exec ringd-0 -- ringctl ([^&\n]+)", page))
             replicator = ThreadPoolExecutor().submit(release[0].ringctl, *replicate)

@@ -93,5 +93,5 @@
 {{- fail "auth.peer.secureTransport and clusterDomain cannot change: the cluster stores its members' peer URLs" }}
 {{- end }}
 {{- else if and .Release.IsUpgrade (lookup "v1" "Service" .Release.Namespace (print $name "-headless")) }}
-{{- fail (printf "%s has no ConfigMap %s-members, so another chart made it; see docs/start/bitnami.md" $name $name) }}
+{{- fail (printf "%s has no ConfigMap %s-members, so another chart made it; see docs/start/helm.md#move-from-bitnamis-etcd-chart" $name $name) }}
 {{- end }}

@@ -101,7 +101,7 @@ impl LostMajority {
                 "run `ringctl recover --data-dir {data_directory}` on {survivor}, which restarts it as the only voter \
                  and loses the writes that it has not received"
             ),
-            None if self.silent.is_empty() => "see docs/runbooks/corrupt-majority.md: no voter has a whole log".into(),
+            None if self.silent.is_empty() => "see docs/runbooks/salvage.md: no voter has a whole log".into(),
             None => format!(
                 "start {}, after which this text names the next step",
                 self.silent.join(", ")

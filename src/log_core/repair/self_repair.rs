@@ -257,7 +257,7 @@ impl SelfRepair {
             self.report_at = now + LOST_ENTRIES_REPORT_INTERVAL;
             tracing::error!(
                 "this member has lost WAL entries, and needs a quorum of the others to elect a leader; start them, \
-                 or see docs/runbooks/corrupt-majority.md"
+                 or see docs/runbooks/salvage.md"
             );
         }
     }

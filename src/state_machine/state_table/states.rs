@@ -48,7 +48,7 @@ states! {
     /// The member has lost entries that it may have acknowledged (safety rule 41).
     WithoutLog 'L'
         "this member has lost WAL entries, and has not recovered them from a leader yet; start it in its cluster, or \
-         see docs/runbooks/corrupt-majority.md";
+         see docs/runbooks/salvage.md";
     /// The next entry needs a value that the member cannot read, or that only a peer has.
     Halted 'H' "this member cannot apply the next entry";
     /// A snapshot is replacing the member's page file (safety rule 9).

@@ -51,7 +51,7 @@ fn comparing_page_lists_the_differences() {
         "removed \"/jobs/2\"",
         "at revision 5: 0 added, 1 removed, 1 changed",
     ];
-    run_page("docs/operating/comparing.md", &[], &[MEMBER], &[], expected);
+    run_page("docs/operating/inspecting.md", &[], &[MEMBER], &[], expected);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The commands of `docs/runbooks`. For each page, the script of the same name in `incidents/` causes the incident,
+//! The commands of `docs/runbooks`. For each page, a script in `incidents/` causes the incident,
 //! runs the page's blocks, and checks the outcome. `incidents/harness.sh` describes what the scripts can use.
 
 use super::{blocks, run};
@@ -31,14 +31,14 @@ fn functions(name: &str) -> String {
 }
 
 fn rehearse(name: &str) {
-    rehearse_after("", name);
+    rehearse_after("", name, name);
 }
 
-fn rehearse_after(prelude: &str, name: &str) {
+fn rehearse_after(prelude: &str, name: &str, incident: &str) {
     let incidents = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/manual/incidents");
     let functions = functions(name);
     let script =
-        format!("{prelude}{functions}page={name}\n. '{incidents}/harness.sh'\n. '{incidents}/{name}.sh'\nfinish\n");
+        format!("{prelude}{functions}page={name}\n. '{incidents}/harness.sh'\n. '{incidents}/{incident}.sh'\nfinish\n");
     confined::in_network_namespace(move || run(&script, &["the incident is over"]));
 }
 
@@ -99,12 +99,12 @@ fn corrupt_member_is_replaced() {
 
 #[test]
 fn corrupt_majority_is_salvaged_and_restored() {
-    rehearse_after(&functions("restore-cluster"), "corrupt-majority");
+    rehearse_after(&functions("restore-cluster"), "salvage", "corrupt-majority");
 }
 
 #[test]
 fn single_member_with_a_corrupt_or_lost_wal_is_salvaged() {
-    rehearse("salvage");
+    rehearse_after(&functions("restore-cluster"), "salvage", "salvage");
 }
 
 #[test]
@@ -158,6 +158,7 @@ fn skewed_clock_is_set() {
     let [(_, library), (_, offset)] = clock::environment(directory.path());
     rehearse_after(
         &format!("clock_library='{library}' clock_offset='{offset}'\n"),
+        "clock-skew",
         "clock-skew",
     );
 }

@@ -8,7 +8,9 @@ corrupt precious m1/data/member/wal/*.wal
 fails systemctl start ringd
 check 'corrupt'
 step 1 || test $? = 7
-step 2
+TOKEN=salvaged
+page=restore-cluster step 2
+page=restore-cluster step 3
 verify 'is healthy' 'Authentication Status: false'
 eventually has later write
 test "$(revision)" -gt 1000000000
@@ -22,5 +24,6 @@ step 1 || test $? = 7
 grep ^entries losses.txt
 prints 'has no WAL' ringctl set-aside --data-dir m1/data
 ringctl set-aside --data-dir m1/data --without-wal
-step 2
+page=restore-cluster step 2
+page=restore-cluster step 3
 eventually has newer write
