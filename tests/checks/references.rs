@@ -14,7 +14,6 @@ const PAGES: &[&str] = &[
     "docs/internals/replication.md",
     "docs/internals/wal.md",
     "docs/internals/pages.md",
-    "docs/internals/bbolt.md",
     "docs/internals/backup-format.md",
 ];
 

@@ -2,7 +2,7 @@
 //!
 //! A file is written sequentially, in two passes and with only a few pages in memory ([`FileSizingPass`], [`Writer`]).
 //! It is read in key order and treated as untrusted input. This module does not interpret the buckets. `format`
-//! describes the layout, and `docs/internals/bbolt.md` gives an overview.
+//! describes the layout, and `docs/internals/pages.md` gives an overview.
 
 mod error;
 mod format;
