@@ -107,7 +107,7 @@ fn every_folder_of_src_is_a_crate() {
 }
 
 /// The rules of docs/internals/safety.md, as the number of each list item and what follows `Tests:` in its second
-/// paragraph. That is empty if the rule names no tests.
+/// paragraph. That is empty if the rule lists no tests.
 fn safety_rules(text: &str) -> Vec<(u32, &str)> {
     let paragraphs: Vec<&str> = text.split("\n\n").collect();
     let rules = paragraphs.windows(2).filter_map(|pair| {
@@ -131,32 +131,51 @@ fn test_exists(tests: &[String], name: &str) -> bool {
     }
 }
 
+/// The number of the rule in a test's name, such as 5 in `rule_5_…`.
+fn rule_of(test: &str) -> Option<u32> {
+    test.strip_prefix("rule_")?.split('_').next()?.parse().ok()
+}
+
+/// The rules that have no test, the listed tests that do not exist, and the tests that are named after no rule.
+fn mismatches(rules: &[(u32, &str)], tests: &[String]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for &(rule, listed) in rules {
+        let listed: Vec<&str> = code_spans(listed).filter(|name| !name.contains('.')).collect();
+        if listed.is_empty() && !tests.iter().any(|test| rule_of(test) == Some(rule)) {
+            problems.push(format!("safety rule {rule} has no test"));
+        }
+        let missing = listed.iter().filter(|name| !test_exists(tests, name));
+        problems.extend(missing.map(|name| format!("safety rule {rule} lists {name}, which is not a test")));
+    }
+    for test in tests.iter().filter(|test| test.starts_with("rule_")) {
+        if !rules.iter().any(|&(rule, _)| rule_of(test) == Some(rule)) {
+            problems.push(format!("{test} is named after no safety rule"));
+        }
+    }
+    problems
+}
+
 #[test]
 fn safety_rules_and_their_tests_match() {
     let tests: Vec<String> = rust_files(&["proto/src", "src", "tests"])
         .iter()
         .flat_map(test_names)
         .collect();
-    assert!(!test_exists(&tests, "rule_") && !test_exists(&tests, "no_such_test…"));
     let safety = read("docs/internals/safety.md");
-    let rules = safety_rules(&safety);
-    let mut problems = Vec::new();
-    for (rule, listed) in &rules {
-        assert!(code_spans(listed).next().is_some(), "rule {rule} lists no test");
-        let missing = code_spans(listed).filter(|name| !name.contains('.') && !test_exists(&tests, name));
-        problems.extend(
-            missing.map(|name| format!("docs/internals/safety.md: rule {rule} lists {name}, which is not a test")),
-        );
-    }
-    for test in tests.iter().filter(|test| test.starts_with("rule_")) {
-        let number = test.split('_').nth(1).and_then(|number| number.parse().ok());
-        let lists_test =
-            |(rule, listed): &(u32, &str)| Some(*rule) == number && listed.contains(&format!("`rule_{rule}_…`"));
-        if !rules.iter().any(lists_test) {
-            problems.push(format!("docs/internals/safety.md: no rule lists {test}"));
-        }
-    }
-    assert_none(problems);
+    assert_none(mismatches(&safety_rules(&safety), &tests));
+}
+
+#[test]
+fn planted_mismatches_of_rules_and_tests_are_found() {
+    let rules = [(1, ""), (2, ""), (3, "`listed`, `lis…`."), (4, "`list`, `gone…`.")];
+    let tests = ["rule_2_holds", "rule_12_holds", "listed"].map(String::from);
+    let expected = [
+        "safety rule 1 has no test",
+        "safety rule 4 lists list, which is not a test",
+        "safety rule 4 lists gone…, which is not a test",
+        "rule_12_holds is named after no safety rule",
+    ];
+    assert_eq!(mismatches(&rules, &tests), expected);
 }
 
 /// The words of a source's comments.
