@@ -437,7 +437,7 @@ class Builds(unittest.TestCase):
             with mock.patch("subprocess.run", return_value=mock.Mock(returncode=0)) as started:
                 built = package["build"](architecture, package["Toolchain"]({}, "+crt-static --sysroot"), pgo)
             commands = [call.args[0] for call in started.call_args_list]
-            optimize = [ROOT / "scripts/optimize", "--rustflags=+crt-static --sysroot"]
+            optimize = [ROOT / "scripts/bench", "optimize", "--rustflags=+crt-static --sysroot"]
             self.assertEqual(optimize in commands, is_optimized)
             self.assertIn("+crt-static --sysroot", started.call_args.kwargs["env"]["RUSTFLAGS"])
             self.assertEqual(built["ringd"] == TARGET / "optimized/ringd", is_optimized)

@@ -137,7 +137,7 @@ class Static(unittest.TestCase):
         sysroot = max(TARGET.glob(f"packages-tools/glibc-*-{PLATFORM}"))
         flags = toolchain.Toolchain({}).with_sysroot(architecture, sysroot).rustflags.split()
         (directory / "main.rs").write_text('fn main() { print!("{}", (std::env::args().count() as f64).ln()); }')
-        # The first build of scripts/optimize links the profiler's runtime too.
+        # The first build of scripts/bench optimize links the profiler's runtime too.
         for more in ([], [f"-Cprofile-generate={directory}"]):
             trace = ("-Clink-arg=-Wl,--trace", "-Wlinker-messages")
             printed = run("rustc", *flags, *more, *trace, "--out-dir", directory, directory / "main.rs")

@@ -5,7 +5,8 @@
   options    options as data, for the one parser
   process    starts, observes and stops a process; `server` and `cluster` make members of it
   runner     fresh servers, their turns, the checks and results.json
-  workloads  groups of Kubernetes' workloads, which `compare` and `release` run; `scenarios` has the small values
-  figures    medians with their range, and Markdown; `tables` and `report` lay out a comparison
+  gateway    the harness's own calls to a server
+  workloads  what a round measures; `objects`, `apiserver`, `neighbours` and `leader_faults` define workloads
+  figures    medians with their range, and Markdown; `tables` and `report` have text and HTML
   charts     SVG
 """

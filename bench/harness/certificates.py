@@ -5,7 +5,7 @@ import os
 import pathlib
 from collections.abc import Iterator, Sequence
 
-from . import grpc
+from . import gateway
 from .process import output_of
 
 NEW_CERTIFICATE = ("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
@@ -17,7 +17,7 @@ def mutual_tls(directory: pathlib.Path) -> Iterator[None]:
     """Makes a CA and one certificate for members and clients alike, and puts them into the environment."""
     ca, _ = certify(directory, "ca")
     certificate, key = certify(directory, "bench")
-    variables = {grpc.TLS: "1", grpc.CA: ca, grpc.CERT: certificate, grpc.KEY: key}
+    variables = {gateway.TLS: "1", gateway.CA: ca, gateway.CERT: certificate, gateway.KEY: key}
     before = {name: os.environ[name] for name in variables if name in os.environ}
     os.environ.update(variables)
     try:
@@ -39,5 +39,5 @@ def certify(directory: pathlib.Path, name: str, addresses: Sequence[str] = ("127
 
 
 def client_tls_flags(side: str = "") -> list[str]:
-    files = {"cacert": grpc.CA, "cert": grpc.CERT, "key": grpc.KEY}
+    files = {"cacert": gateway.CA, "cert": gateway.CERT, "key": gateway.KEY}
     return [f"--{side}{flag}={os.environ[variable]}" for flag, variable in files.items() if variable in os.environ]

@@ -29,8 +29,7 @@ Point = tuple[float, float | None, str]
 
 @dataclass(frozen=True)
 class Axis:
-    """`kind`: linear, log, bytes (log with ticks at powers of two), or quantile (log of the rest to 1); `show` makes a
-    tick's text."""
+    """`kind` is linear or log; `show` makes a tick's text."""
 
     label: str
     kind: str = "linear"
@@ -40,20 +39,14 @@ class Axis:
         """Where a value lies before scaling; None where the axis has no place for it."""
         if value is None or not math.isfinite(value):
             return None
-        if self.kind in ("log", "bytes"):
+        if self.kind == "log":
             return math.log10(value) if value > 0 else None
-        if self.kind == "quantile":
-            return -math.log10(1 - value) if 0 <= value < 1 else None
         return value
 
     def ticks(self, low, high):
         """Values to mark between two positions."""
-        if self.kind == "quantile":
-            return [1 - 10**-nines for nines in range(0, math.floor(high + 1e-9) + 1)]
         if self.kind == "log":
             return log_ticks(low, high)
-        if self.kind == "bytes":
-            return binary_ticks(low, high)
         return linear_ticks(low, high)
 
 
@@ -78,19 +71,11 @@ def log_ticks(low, high):
     return [value for value in values if low - 1e-9 <= math.log10(value) <= high + 1e-9]
 
 
-def binary_ticks(low, high):
-    first, last = math.ceil(low / math.log10(2) - 1e-9), math.floor(high / math.log10(2) + 1e-9)
-    step = math.ceil((last - first + 1) / (TICKS_WANTED + 1)) or 1
-    return [2.0**power for power in range(first, last + 1) if power % step == 0]
-
-
 def bounds(axis, values):
     """The positions an axis runs from and to: some room, zero for linear ones, whole decades or halves for log ones."""
     placed = [axis.position(value) for value in values]
     low, high = min(placed), max(placed)
-    if axis.kind == "quantile":
-        return 0, max(high, 1)
-    if axis.kind in ("log", "bytes"):
+    if axis.kind == "log":
         low, high = math.floor(low * 3 - 0.2) / 3, math.ceil(high * 3 + 0.2) / 3
         return (low, high) if high - low >= 1 else (low, low + 1)
     high = high or 1

@@ -14,16 +14,18 @@ import os
 import subprocess
 import time
 from argparse import Namespace
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from . import options
-from .backup import restored_etcd
+from .cluster import Cluster
 from .figures import OURS, Json, markdown_table
 from .machine import Failure, say
 from .options import Option
 from .process import fetch, output_of, running
-from .programs import REFERENCE, built, tool
+from .programs import ETCD_TOOLS, REFERENCE, built, tool
 from .runner import Runner
+from .server import Server
 
 SMALL_BYTES, LARGE_BYTES = 100, 10_000
 MEMORY_BYTES_MAX, FIRST_SCREEN_SECONDS_MAX = 256 << 20, 1
@@ -83,6 +85,14 @@ def measure_diffs(ringctl: Path, address: str, earlier: Path) -> dict[str, Json]
         f"diff, {name}": measure(ringctl, address, "diff", earlier, *words, exit_code=1)
         for name, words in (("snapshot", [later]), ("values", [later, "--values"]), ("cluster", ["cluster"]))
     }
+
+
+def restored_etcd(runner: Runner, file: Path) -> AbstractContextManager[Cluster]:
+    def restore(server: Server) -> Server:
+        output_of(ETCD_TOOLS / "etcdutl", "snapshot", "restore", file, *server.place.identity_flags(server.data))
+        return server
+
+    return runner.cluster(REFERENCE, size=1, prepare=restore)
 
 
 def measure_store(runner: Runner, ringctl: Path, keys: int, value_bytes: int, has_etcd: bool) -> list[Json]:

@@ -14,8 +14,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 
-from . import grpc, options
+from . import gateway, options
 from .cluster import Cluster
 from .figures import OURS, Json, markdown_table, scaled
 from .machine import Failure, say
@@ -29,10 +30,11 @@ VALUE_BYTES, WINDOWS_BEFORE, STEP_SECONDS_MAX = 10_000, 5, 3600
 DISK_FACTOR = 1.3
 CHECKPOINTS = "etcd_disk_backend_commit_duration_seconds_count"
 OPTIONS = (
-    options.keys(3_000_000, f"of {VALUE_BYTES} bytes each"),
+    options.QUICK,
+    options.keys(3_000_000, f"of {VALUE_BYTES} bytes each", quick=1000),
     Option("--budget", 2 << 30, "the member's memory budget in bytes"),
-    Option("--rate", 1000, "updates a second"),
-    options.seconds(4, "of each window of updates"),
+    Option("--rate", 1000, "updates a second", quick=100),
+    options.seconds(4, "of each window of updates", quick=0.2),
     *options.BUILD,
 )
 
@@ -64,7 +66,8 @@ class Measurement:
 
     def window(self) -> Window:
         before = metrics(self.server.address)[CHECKPOINTS]
-        found = self.load("put", "--rate", self.arguments.rate, "--seconds", self.arguments.seconds, "--watchers", 3)
+        watches = ("--watchers", 3, "--prev-kv")
+        found = self.load("put", "--rate", self.arguments.rate, "--seconds", self.arguments.seconds, *watches)
         window = Window(found["p99_us"], metrics(self.server.address)[CHECKPOINTS] - before)
         say(str(window))
         return window
@@ -82,7 +85,7 @@ class Measurement:
         yield "page file", self.server.file_bytes()["store_bytes"], "B"
 
     def compact(self) -> None:
-        grpc.compact(self.server.address, grpc.revision(self.server.address), STEP_SECONDS_MAX)
+        gateway.compact(self.server.address, gateway.revision(self.server.address), STEP_SECONDS_MAX)
 
     def updates(self) -> Figures:
         before = [self.window() for _ in range(WINDOWS_BEFORE)]
@@ -105,8 +108,8 @@ class Measurement:
         paged = ("--paginate", 1, "--limit", 500, "--connections", 1, "--streams", 1, "--total", 1)
         yield "list of all keys and values", self.load("range", *paged)["seconds"], "s"
         began = time.monotonic()
-        parts = grpc.messages(self.server.address, "etcdserverpb.Maintenance/Snapshot", b"", STEP_SECONDS_MAX)
-        if (received := sum(map(len, parts))) < self.arguments.keys * VALUE_BYTES:
+        received = gateway.discard_snapshot(self.server.address, STEP_SECONDS_MAX)
+        if received < self.arguments.keys * VALUE_BYTES:
             raise Failure(f"the backup ended after {received} bytes; {self.server.log_end()}")
         yield "backup", time.monotonic() - began, "s"
         yield "peak RSS", self.server.memory()["peak_bytes"], "B"
@@ -114,20 +117,20 @@ class Measurement:
     def restarts(self) -> Figures:
         for how in (signal.SIGKILL, signal.SIGTERM):
             self.window()
-            expected = grpc.count(self.server.address)
+            expected = gateway.count(self.server.address)
             self.server.stop(how)
             self.server.start()
             yield f"restart after {how.name}", self.server.await_ready(RESTART_SECONDS), "s"
-            if (found := grpc.count(self.server.address)) != expected:
+            if (found := gateway.count(self.server.address)) != expected:
                 raise Failure(f"the store had {expected} before the restart, and has {found}")
 
     def join(self) -> Figures:
         seconds = None
         if self.has_space():
             learner, member_id = self.cluster.add_learner("two")
-            request = (self.cluster.address, "etcdserverpb.Cluster/MemberPromote", grpc.message(f1=member_id))
+            promote = partial(gateway.call, self.cluster.address, "cluster/member/promote", ID=str(member_id))
             with learner:
-                until("the learner is promoted", lambda: grpc.call(*request), learner, seconds=STEP_SECONDS_MAX)
+                until("the learner is promoted", promote, learner, seconds=STEP_SECONDS_MAX)
                 seconds = time.monotonic() - learner.started_at
         yield "a learner's join", seconds, "s"
 

@@ -25,7 +25,7 @@ class Failure(Exception):
 
 
 class NotAvailable(Failure):
-    """The machine or the load generator lacks what a workload needs."""
+    """A workload lacks a figure that it depends on."""
 
 
 def say(message: object) -> None:

@@ -13,19 +13,17 @@ import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from functools import partial
 
-from . import figures, grpc
+from . import figures, gateway
 from .cluster import Cluster
-from .figures import Figure, Json
-from .machine import Failure, NotAvailable, memory_bytes
+from .figures import Json
+from .machine import Failure, memory_bytes
 from .process import running
 from .runner import Runner, Settings
 from .server import settle
-from .workloads import Group, Workload
+from .workloads import Workload
 
 PODS, WIDGETS = "/registry/pods/", "/registry/example.com/widgets/"
-# The pods are created last, and push the widgets' events out of ringd's event window.
 KEYS = {WIDGETS: 5_000, PODS: 10_000}
 NAMESPACES = 10
 QUIET_RATE, FLOOD_FACTOR, FLOOD_CONNECTIONS = 200, 5, 100
@@ -39,42 +37,19 @@ CREATE_SECONDS_MAX = 120
 MEMORY_SHARE_MAX, MEMORY_CHECK_SECONDS = 0.5, 0.2
 RATE_MIN, RATE_MAX = 1, 1_000_000
 
-QUIET_FIGURES = (
-    Figure("quiet update p50", "p50_us", "ms"),
-    Figure("quiet update p99", "p99_us", "ms"),
-    Figure("quiet get p99", "gets.p99_us", "ms"),
-    Figure("quiet errors", "errors", ""),
-)
-FLOOD_FIGURES = (
-    Figure("flood offered", "offered", "/s"),
-    Figure("flood completed", "flood.rate", "/s"),
-    Figure("flood refused", "flood.refused_share", "%"),
-    Figure("flood timed out or failed", "flood.failed_share", "%"),
-    Figure("flood not sent: no free stream", "flood.not_sent_share", "%"),
-    Figure("peak resident memory", "peak_bytes", "MiB"),
-)
-DIED = Figure("members that died or were killed for their memory", "died", "")
-
 
 @dataclass(frozen=True)
 class Flood:
     """`calls` is the generator's name for it. The streams are per connection."""
 
     calls: str
-    title: str
     peak_streams: int = 0
     streams: int = 0
     flags: tuple[str, ...] = ()
 
 
-NO_FLOOD = Flood("none", "no flood")
-# Writes come last, because they leave a long history.
-FLOODS = (
-    NO_FLOOD,
-    Flood("lists", "a flood of lists", 1, 4),
-    Flood("watches", "a flood of watches from old revisions", 1, 4),
-    Flood("writes", "a flood of writes", 2, 64),
-)
+NO_FLOOD = Flood("none")
+WRITES = Flood("writes", peak_streams=2, streams=64)
 
 
 class Store:
@@ -118,14 +93,14 @@ class Store:
             time.sleep(MEMORY_CHECK_SECONDS)
         output, errors = process.communicate()
         if process.returncode != 0:
-            raise (NotAvailable if process.returncode == 2 else Failure)(errors.partition("\n")[0])
+            raise Failure(errors.partition("\n")[0])
         return dict(json.loads(output.splitlines()[-1]))
 
     def create(self) -> None:
         for prefix in KEYS:
             with self.flow(prefix, "create", "--connections", 3, "--deadline", PATIENT_SECONDS) as process:
                 self.report(process, CREATE_SECONDS_MAX)
-            if (found := grpc.count(self.entry.address, prefix.encode())["keys"]) != self.keys(prefix):
+            if (found := gateway.count(self.entry.address, prefix.encode())["keys"]) != self.keys(prefix):
                 raise Failure(f"{found} of {self.keys(prefix)} objects were created under {prefix}")
 
     def scaled(self, seconds: float) -> float:
@@ -166,8 +141,8 @@ class Store:
     def is_healthy(self) -> bool:
         """Whether another case can run: all members answer, and the entry of three is still a follower."""
         try:
-            leaders = [member for member in self.members if grpc.leads(member.address)]
-        except grpc.CallFailed:
+            leaders = [member for member in self.members if gateway.leads(member.address)]
+        except gateway.CallFailed:
             return False
         return len(leaders) == 1 and (len(self.members) == 1 or leaders[0] is not self.entry)
 
@@ -193,28 +168,3 @@ class Case(Workload[Store]):
         if run["died"] and not self.may_die:
             raise Failure(f"a member died; {store.entry.log_end()}")
         return run
-
-    def rows(self, title: str, group: Json) -> list[list[str]]:
-        runs = group["workloads"][self.name]["runs"]
-        shown = [*self.shown, *(() if self.flood is NO_FLOOD else FLOOD_FIGURES)]
-        shown += [DIED] if any(run["died"] for each in runs.values() for run in each) else []
-        return figures.rows(title, shown, runs, group["servers"])
-
-
-def topology(name: str, title: str, members: int) -> dict[str, Case]:
-    case = partial(Case, shown=QUIET_FIGURES, family=name, members=members)
-    return {flood.calls: case(f"{name}-{flood.calls}", f"{title}, {flood.title}", flood=flood) for flood in FLOODS}
-
-
-def method(measured: Json) -> str:
-    return (
-        f"{figures.extent(measured)}. The quiet flow makes {QUIET_RATE} updates of 10 KB and "
-        f"{QUIET_RATE} linearizable gets a second. The flood, on another resource and {FLOOD_CONNECTIONS} connections, "
-        f"is offered at {FLOOD_FACTOR} times the rate that the same server has just reached with those calls. A call "
-        f"that fails, or is cancelled after {DEADLINE_SECONDS} s, is an error and counts as {DEADLINE_SECONDS} s."
-    )
-
-
-ONE = topology("neighbours-one", "One member", 1)
-THREE = topology("neighbours-three", "Three members", 3)
-GROUP = Group("neighbours", "Beside a flood", method, [*ONE.values(), *THREE.values()], is_in_smoke_test=False)

@@ -1,27 +1,43 @@
 """Builds a ringd that the compiler has optimised by a profile of its work, and leaves it in target/optimized/ringd.
 
-A first build counts what it does under the benchmarks' loads, on free ports; the second is guided by those counts. Takes
-about a quarter of an hour. Needs two cores, taskset, and Rust by rustup, whose component llvm-tools it adds.
+A first build counts what it does under the headline loads, on free ports: mostly pods on three members with mutual TLS.
+The second is guided by those counts. Takes about a quarter of an hour. Needs two cores, taskset, OpenSSL, and Rust by
+rustup, whose component llvm-tools it adds.
 """
 
 import os
 import pathlib
 import shutil
 import subprocess
-import urllib.request
-from functools import partial
 
-from . import scenarios
-from .figures import OURS
+from . import gateway, objects
+from .builds.rows import SETS
+from .cluster import endpoints
+from .figures import OURS, OURS_ON_EPOLL
 from .machine import ROOT, TARGET, Failure, say
 from .options import Option
+from .process import running
+from .release import plan
 from .runner import Runner, Settings
+from .shapes.measure import FLAGS, run_steps
+from .shapes.plan import SHAPES, USUAL, Cell, Setting
+from .workloads import SHALLOW
 
 OPTIMIZED = TARGET / "optimized"
-KEYS_MAX, OBJECT_KEYS, SECONDS = 300_000, 10_000, 1
-CONTROL_PLANE_NODES = 30_000
-# Values that share pages, and that have pages of their own; the stages' own lie in leaves.
-LONG_VALUES = (4096, 65_536)
+TRAINING = Settings(seconds=4, keys=plan.PODS)
+# The loads of `release` that need neither Go nor etcd, with the server that runs each.
+HEADLINES = (
+    (objects.CLUSTER, OURS),
+    (objects.CLUSTER, OURS_ON_EPOLL),
+    (plan.INCOMPRESSIBLE, OURS),
+    (plan.MIXED, OURS),
+    (plan.WATCHED, OURS),
+    (plan.paced(plan.PACED_RATES[0]).workloads[""], OURS),
+    (objects.STORE, OURS),
+)
+# Code that never ran would be made small instead of fast, so the calls that no headline makes get a moment too.
+OTHER_SECONDS = 1
+OTHER_SHAPES = ("value-bytes", "transaction-size", "leases", "renewal-burst", "watches-in-all")
 OPTIONS = (
     Option("--rustflags", "", "for packages: build ringd with these flags too, and strip"),
     Option("--glibc", None, "link for it with cargo-zigbuild, and strip", metavar="VERSION"),
@@ -56,57 +72,51 @@ def build(name, more_flags, glibc=None, strip=False):
     return directory / host / "dist/ringd"
 
 
-def load(server, stage):
-    """Every scenario of a stage for a moment, but those whose rate comes from etcd's."""
-    keys, values = ("--keys", min(stage.keys, KEYS_MAX)), ("--value-bytes", stage.value_bytes)
-    server.load("fill", *keys, *values)
-    for scenario in stage.scenarios:
-        if scenario.share_of is None:
-            flags = (*(keys if scenario.usual_flags else ()), *values, "--seconds", SECONDS, *scenario.flags)
-            server.load(scenario.command, *flags, follower=scenario.follower)
-    if stage is scenarios.LISTS:
-        maintain(server)
-
-
-def maintain(server):
-    """What no scenario does. Code that never ran would be made small instead of fast."""
-    for value_bytes in LONG_VALUES:
-        for command in ("fill", "get"):
-            server.load(command, "--keys", 1000, "--value-bytes", value_bytes, "--seconds", SECONDS, *scenarios.FEW)
-    server.hashes()
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with direct.open(f"http://{server.address}/v3/maintenance/snapshot", b"{}", timeout=60) as backup:
-        while backup.read(1 << 20):
-            pass
-    server.leader.restart()
-
-
-def load_objects(server):
-    """Kubernetes-sized objects with watches and compactions, then reads of them from the page file."""
-    keys = ("--keys", OBJECT_KEYS)
-    for flags in ((), ("--rate", 1000)):
-        server.load("objects", *keys, "--warm-up", 0, "--seconds", 3 * SECONDS, "--compact-interval", SECONDS, *flags)
-    server.leader.restart()
-    for command in ("objects-get", "objects-list"):
-        server.load(command, *keys, "--seconds", SECONDS)
-
-
-def load_control_plane(server):
-    """The mix of a large cluster, with apiservers that list everything again."""
-    flags = ("--warm-up", 2 * SECONDS, "--seconds", 4 * SECONDS, "--compact-interval", 2 * SECONDS)
-    server.load("control-plane", "--nodes", CONTROL_PLANE_NODES, *flags, "--relist")
-
-
-def train(program, loader=TARGET / "release/ringd-bench"):
-    runner = Runner(Settings(), {OURS: (program,)}, loader, work=OPTIMIZED)
-    plan = [(stage.title, stage.members, partial(load, stage=stage)) for stage in scenarios.STAGES]
-    plan += [("Kubernetes-sized objects", 1, load_objects), ("a control plane", 1, load_control_plane)]
-    for title, members, work in plan:
-        say(f"counting: {title}")
-        with runner.cluster(OURS, size=members) as cluster:
-            work(cluster)
-            # The counts are written at a clean exit.
+def train_headlines(runner: Runner) -> None:
+    for workload, name in HEADLINES:
+        say(f"counting: {workload.name} on {name}")
+        with workload.setup(runner, name) as cluster:
+            workload.measure(runner, cluster)
             cluster.stop()
+
+
+def train_control_plane(runner: Runner) -> None:
+    """The mix of a large cluster, with apiservers that list everything again."""
+    say("counting: a control plane")
+    seconds = runner.settings.seconds
+    with runner.cluster(OURS, tls=True) as cluster:
+        flags = ("--nodes", runner.settings.pods(plan.PODS), "--endpoints", endpoints(cluster.members), "--relist")
+        cluster.load("control-plane", *flags, "--warm-up", 0, "--seconds", seconds, "--compact-interval", seconds / 2)
+        cluster.stop()
+
+
+def train_small_values(runner: Runner) -> None:
+    say("counting: small values")
+    with SETS["small"][0].setup(runner, OURS) as cluster:
+        flags = ("--keys", runner.settings.keys, "--seconds", min(OTHER_SECONDS, runner.settings.seconds))
+        for row in SETS["small"]:
+            cluster.load(*row.flags, *flags)
+        cluster.load("range", "--stream", *SHALLOW, *flags)
+        cluster.hashes()
+        gateway.discard_snapshot(cluster.address, timeout=60)
+        cluster.stop()
+
+
+def train_shapes(runner: Runner) -> None:
+    for shape in (each for each in SHAPES if each.name in OTHER_SHAPES):
+        say(f"counting: {shape.name}")
+        with runner.cluster(OURS, *FLAGS, size=1) as cluster:
+            with running(runner.loader, "shape", "--address", cluster.address, stderr=subprocess.STDOUT) as client:
+                run_steps(cluster, client, Cell(shape, Setting(), USUAL))
+            cluster.stop()
+
+
+def train(program, loader=TARGET / "release/ringd-bench", settings=TRAINING, work=OPTIMIZED):
+    """A member writes its counts at a clean exit, so each part stops its members before they would be killed."""
+    programs = {OURS: (program,), OURS_ON_EPOLL: (program, "--io-driver=epoll")}
+    with Runner(settings, programs, loader, work=work).scope() as runner:
+        for part in (train_headlines, train_control_plane, train_small_values, train_shapes):
+            part(runner)
 
 
 def run(arguments):

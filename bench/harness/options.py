@@ -93,7 +93,5 @@ GO_BENCH = program("--apiserver-bench", "the Go benchmark, with steady-client be
 BINARIES = (program("--ringd", "the server"), program("--loader", "ringd-bench"))
 BUILD = (*BINARIES, Option("--debug", False, "debug builds"))
 PREBUILT_RINGD = program("--ringd", "the server", TARGET / "release/ringd")
-PREBUILT_LOADER = program("--loader", "the load generator", TARGET / "release/ringd-bench")
-PREBUILT = (PREBUILT_RINGD, PREBUILT_LOADER)
 # What the runner reads, for the benchmarks that lack these options.
 ABSENT = {"quick": False, "debug": False, "no_etcd": False, "output": None, "keys": None, "seconds": 0, "rounds": 1}

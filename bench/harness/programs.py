@@ -5,7 +5,6 @@ import subprocess
 from argparse import Namespace
 from pathlib import Path
 
-from .figures import OURS
 from .machine import ROOT, TARGET, Failure, say
 
 REFERENCE = "etcd 3.7.5"
@@ -24,16 +23,11 @@ def built(arguments: Namespace, package: str) -> Path:
     return TARGET / ("debug" if arguments.debug else "release") / package
 
 
-def tool(name: str, program: str = "") -> Path:
+def tool(name: str) -> Path:
     """A program from scripts/setup-tests."""
     if subprocess.run([ROOT / "scripts/setup-tests", name]).returncode != 0:
         raise Failure(f"failed to set up {name}; see above, or --help for how to pass a program of yours")
-    return TARGET / name / (program or name)
-
-
-def old_etcd() -> Path:
-    path = TARGET / "etcd-3.5.1/etcd"
-    return path if path.exists() else tool("etcd-3.5.1", "etcd")
+    return TARGET / name / name
 
 
 def require(path: Path) -> Path:
@@ -42,9 +36,3 @@ def require(path: Path) -> Path:
         command = "scripts/setup-tests reference" if path.parent == ETCD_TOOLS else build
         raise Failure(f"{path} does not exist; run `{command}`, or see --help")
     return path
-
-
-def beside_old_etcd(arguments: Namespace) -> dict[str, Path | None]:
-    """etcd 3.5.1 and ringd, or the one that --only names."""
-    names = [arguments.only] if arguments.only else ["etcd", OURS]
-    return {name: arguments.ringd if name == OURS else old_etcd() for name in names}

@@ -1,35 +1,32 @@
 """The runner of every benchmark: it starts the servers, lets them take turns, and keeps the results."""
 
-import itertools
 import json
 import math
 import os
 import resource
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from . import cloud, grpc
+from . import gateway
 from .certificates import mutual_tls
 from .cluster import NAMES, Cluster
-from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN, Json, Runs
+from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN, Json
 from .machine import WORK, Failure, disk, results_folder, say, temporary_directory
 from .network import isolated_machine
+from .process import running
 from .programs import built, require
-from .server import RESTART_SECONDS, Place, Server, free_ports
+from .server import LOAD_CORE, RESTART_SECONDS, Place, Server, free_ports
 
 # The warm-up covers the first compaction that removes anything, after two intervals: until then the store grows, and
 # the servers spend much of their time on new memory and disk blocks. Three compactions fall into the next 10 s.
 COMPACT_SECONDS, WARM_UP_SECONDS = 3.0, 7.0
 COMPACT_SECONDS_MIN = 0.1
 QUICK_PODS = 200
-FREE_BYTES = {"quick": 2 << 30, "default": 12 << 30, "full": 20 << 30}
-
-# The runs of a plan's step on one server, each with its title.
-Rows = Iterator[tuple[str, Json]]
+FREE_BYTES = {"quick": 2 << 30, "default": 12 << 30}
 
 
 @dataclass
@@ -42,8 +39,6 @@ class Settings:
     keys: int | None = None
     settle_seconds: float = 0
     only: tuple[str, ...] = ()
-    # What a sweep may take, at most.
-    sweep_minutes: float = 45
     # What all of it may take from `began` on, by the monotonic clock; None for as long as it takes.
     minutes: float | None = None
     began: float = field(default_factory=time.monotonic)
@@ -102,23 +97,12 @@ class Runner:
         }
         return Runner(settings, {name: (path,) for name, path in paths.items()}, loader, results)
 
-    def add_references(self, references: list[Path]) -> None:
-        """Adds each etcd under the version that it reports, before ringd, and ringd on epoll after it."""
-        ours = self.programs | {OURS_ON_EPOLL: (*self.programs[OURS], "--io-driver=epoll")}
-        self.programs = {}
-        servers = self.results["servers"] = {}
-        for name, command in (*(("etcd", (path,)) for path in references), *ours.items()):
-            with replace(self, programs={name: command}).server(name) as server:
-                version = grpc.status(server.address)["version"]
-            if name not in ours:
-                same = sum(each["version"] == version for each in servers.values())
-                name = f"etcd {version}" + (f" ({same + 1})" if same else "")
-                self.results["references"].append(name)
-            self.programs[name] = command
-            servers[name] = {"version": version}
-
-    def version(self, name: str) -> tuple[int, ...]:
-        return tuple(map(int, self.results["servers"][name]["version"].split(".")[:2]))
+    def add_reference(self, etcd: Path) -> None:
+        """Adds etcd under the version that it reports, and ringd on epoll."""
+        with replace(self, programs={"etcd": (etcd,)}).server("etcd") as server:
+            name = f"etcd {gateway.status(server.address)['version']}"
+        self.results["references"].append(name)
+        self.programs |= {name: (etcd,), OURS_ON_EPOLL: (*self.programs[OURS], "--io-driver=epoll")}
 
     @contextmanager
     def scope(self) -> Iterator["Runner"]:
@@ -135,7 +119,7 @@ class Runner:
         cores: int = 1,
         tls: bool = False,
         round_trip_us: int = 0,
-        prepare: Callable[[Server, ExitStack], Server] = lambda server, _: server,
+        prepare: Callable[[Server], Server] = lambda server: server,
     ) -> Iterator[Cluster]:
         """Fresh members, which serve. `prepare` may change each before it starts. With a round trip, each advertises a
         proxy as its peer URL, so every peer connection passes exactly one."""
@@ -145,41 +129,34 @@ class Runner:
             if tls:
                 stack.enter_context(mutual_tls(directory))
             members = []
-            for member, peer in peers.items():
+            for member in peers:
                 place = Place(member, next(ports), peers, next(ports) if round_trip_us else None)
                 if round_trip_us:
-                    stack.enter_context(cloud.delayed(self.proxy, peer, place.listen, round_trip_us))
+                    stack.enter_context(self.delayed(place, round_trip_us))
                 title = f"{name} {member}" if size > 1 else name
                 server = Server(title, self.programs[name], directory, self.loader, place, cores, flags)
-                members.append(prepare(server, stack))
+                members.append(prepare(server))
             cluster = Cluster(name, [stack.enter_context(member) for member in members])
             cluster.await_ready(RESTART_SECONDS)
             yield cluster
 
     @contextmanager
-    def server(self, name: str, *flags: str, cores: int = 1) -> Iterator[Server]:
-        with self.cluster(name, *flags, size=1, cores=cores) as cluster:
+    def server(self, name: str, *flags: str) -> Iterator[Server]:
+        with self.cluster(name, *flags, size=1) as cluster:
             yield cluster.leader
-
-    @contextmanager
-    def side_by_side(self, names: Iterable[str] = ()) -> Iterator[list[Server]]:
-        """One member of each server, or of the named ones."""
-        with ExitStack() as stack:
-            yield [stack.enter_context(self.server(name)) for name in names or self.programs]
 
     @property
     def proxy(self) -> Path:
         return self.loader.with_name("delay_proxy")
 
-    def in_turn(self, *steps: Callable[["Runner", str], Rows]) -> dict[str, Runs]:
-        """Runs each step on each server in every round. Returns the runs by title and server."""
-        found: dict[str, Runs] = {}
-        for number, step, name in itertools.product(range(self.settings.rounds), steps, self.programs):
-            self.sync()
-            for title, run in step(self, name):
-                found.setdefault(title, {}).setdefault(name, []).append(run)
-                say(f"round {number + 1} of {self.settings.rounds}: {title}: {name}")
-        return found
+    @contextmanager
+    def delayed(self, place: Place, round_trip_us: int) -> Iterator[None]:
+        """Runs the proxy before a member's peer port, on the load generator's core."""
+        addresses = (f"127.0.0.1:{port}" for port in (place.peer, place.listen))
+        with running(self.proxy, *addresses, round_trip_us // 2, cores=LOAD_CORE) as process:
+            if not (process.stdout and process.stdout.readline()):
+                raise Failure(f"{self.proxy} failed to listen on port {place.peer}")
+            yield
 
     def sync(self) -> None:
         """A WAL write would wait for the writeback of copied files, and for the discarding of deleted ones."""

@@ -14,17 +14,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import grpc
+from . import gateway
 from .figures import Json
-from .machine import Failure, NotAvailable
+from .machine import Failure
 from .process import Process, allocated_bytes, pinned, until
 
 CORES = os.cpu_count() or 1
 SERVER_CORE, LOAD_CORE = "0", str(min(1, CORES - 1))
-# A variable of the environment: where it is set, a server of one core runs on that of its load.
-ONE_CORE = "RINGD_BENCH_ONE_CORE"
-# Loads that can use more than one thread; of no more than the connections that sweeps have.
-THREADED, THREADS_MAX = ("put", "get", "mixed"), 16
 # The keys, and room for the history that the puts leave.
 QUOTA_BYTES = 16 << 30
 READY_SECONDS, RESTART_SECONDS = 60, 300
@@ -40,14 +36,6 @@ class Place:
     peers: dict[str, int]
     listen: int | None = None
 
-    @staticmethod
-    def kept(port_file: Path) -> "Place":
-        """For a single member whose data outlasts the run: the peer URL is part of the stored membership."""
-        client, peer = free_ports(2)
-        if not port_file.exists():
-            port_file.write_text(str(peer))
-        return Place("default", client, {"default": int(port_file.read_text())})
-
     @property
     def peer(self) -> int:
         return self.peers[self.member]
@@ -58,13 +46,13 @@ class Place:
         return [*flags, "--initial-advertise-peer-urls", peer_url(self.peer)]
 
     def flags(self, data: Path) -> list[str]:
-        url = f"{'https' if grpc.TLS in os.environ else 'http'}://127.0.0.1:{self.client}"
+        url = f"{'https' if gateway.TLS in os.environ else 'http'}://127.0.0.1:{self.client}"
         flags = [*self.identity_flags(data), "--listen-client-urls", url, "--advertise-client-urls", url]
         return [*flags, "--listen-peer-urls", peer_url(self.listen or self.peer), *tls_flags()]
 
 
 def peer_url(port: int) -> str:
-    return f"{'https' if grpc.CERT in os.environ else 'http'}://127.0.0.1:{port}"
+    return f"{'https' if gateway.CERT in os.environ else 'http'}://127.0.0.1:{port}"
 
 
 def file_name(name: str) -> str:
@@ -73,7 +61,7 @@ def file_name(name: str) -> str:
 
 @dataclass(eq=False)
 class Server(Process):
-    """One server on the first `cores`, with its data directory and its log in `directory`. The load has the cores
+    """One server on the first `cores`, with its data directory and its log in `directory`. The load has the core
     behind the server's, or the machine's last."""
 
     name: str
@@ -84,22 +72,19 @@ class Server(Process):
     cores: int = 1
     # They come last, so they override the launcher's own.
     flags: Sequence[str] = ()
-    # Instead of the first cores, and of `directory` for the data.
-    pinned_to: str | None = None
-    volume: Path | None = None
 
     def __post_init__(self) -> None:
-        self.load_core, self.load_threads = place_of_load(self.cores, CORES)
+        self.load_core = str(min(self.cores, CORES - 1))
         self.address = f"127.0.0.1:{self.place.client}"
-        self.data = (self.volume or self.directory) / file_name(self.name)
+        self.data = self.directory / file_name(self.name)
         usual = ("--log-level", "warn", f"--quota-backend-bytes={QUOTA_BYTES}")
         command = [*self.program, *self.place.flags(self.data), *usual, *self.flags]
-        cores = self.pinned_to or (server_core() if self.cores == 1 else f"0-{self.cores - 1}")
+        cores = SERVER_CORE if self.cores == 1 else f"0-{self.cores - 1}"
         super().__init__(self.name, self.directory / f"{self.data.name}.log", command, cores)
 
     def await_ready(self, seconds: float = READY_SECONDS) -> float:
         """Waits until a linearizable read succeeds. Returns the seconds since the start."""
-        until(f"{self.name} serves", lambda: grpc.count(self.address), self, seconds=seconds, poll=0.005)
+        until(f"{self.name} serves", lambda: gateway.count(self.address), self, seconds=seconds, poll=0.005)
         return time.monotonic() - self.started_at
 
     def restart(self) -> float:
@@ -113,15 +98,11 @@ class Server(Process):
         """Runs the load on its core and returns what it saw, with the CPU and memory of this server or `of` others."""
         processes = ",".join(str(each.process.pid) for each in of or [self])
         words = [self.loader, command, "--address", self.address, "--process", processes, *flags]
-        if self.load_threads > 1 and command in THREADED:
-            words += ["--threads", self.load_threads]
         title = f"the {command} load on {self.name}"
         try:
             run = subprocess.run(pinned(words, self.load_core), capture_output=True, text=True, timeout=seconds_max)
         except subprocess.TimeoutExpired as error:
             raise Failure(f"{title} has not ended after {error.timeout:.0f} s; {self.log_end()}") from error
-        if run.returncode == 2:
-            raise NotAvailable(run.stderr.splitlines()[0] if run.stderr else "refused its arguments")
         if run.returncode != 0:
             raise Failure(f"{title} failed: {run.stderr.strip()}\n{self.log_end()}")
         return dict(json.loads(run.stdout))
@@ -129,10 +110,10 @@ class Server(Process):
     @contextmanager
     def writing(self, load: Callable[[], Json], setup_writes: int = 0) -> Iterator["Future[Json]"]:
         """Runs a load in the background. Enters once it has made more than the writes of its setup."""
-        revision = grpc.revision(self.address) + setup_writes
+        revision = gateway.revision(self.address) + setup_writes
         with ThreadPoolExecutor(1) as pool:
             future = pool.submit(load)
-            while not future.done() and grpc.revision(self.address) <= revision:
+            while not future.done() and gateway.revision(self.address) <= revision:
                 time.sleep(0.02)
             yield future
 
@@ -153,24 +134,12 @@ class Server(Process):
         return replace(self, directory=directory, place=replace(self.place, client=client, listen=listen))
 
 
-def server_core() -> str:
-    return LOAD_CORE if ONE_CORE in os.environ else SERVER_CORE
-
-
 def tls_flags() -> list[str]:
-    if grpc.CERT not in os.environ:
-        return ["--auto-tls"] if grpc.TLS in os.environ else []
-    files = {"cert-file": grpc.CERT, "key-file": grpc.KEY, "trusted-ca-file": grpc.CA}
+    if gateway.CERT not in os.environ:
+        return []
+    files = {"cert-file": gateway.CERT, "key-file": gateway.KEY, "trusted-ca-file": gateway.CA}
     flags = [*(f"{flag}={os.environ[variable]}" for flag, variable in files.items()), "client-cert-auth"]
     return [f"--{side}{flag}" for side in ("", "peer-") for flag in flags]
-
-
-def place_of_load(cores: int, count: int) -> tuple[str, int]:
-    """The cores of the load, and its threads: behind a server's cores as many again, as far as the machine has them. A
-    power of two, so that connections can be shared out evenly."""
-    threads = 1 << (min(cores, max(count - cores, 1), THREADS_MAX).bit_length() - 1)
-    first = min(cores, count - 1)
-    return (str(first) if threads == 1 else f"{first}-{first + threads - 1}"), threads
 
 
 def settle(servers: Sequence[Process], seconds_max: float) -> None:

@@ -1,4 +1,4 @@
-"""Tests of `scripts/bench builds` and its aliases, on model servers."""
+"""Tests of `scripts/bench builds`, on model servers."""
 
 import contextlib
 import io
@@ -48,10 +48,10 @@ class Command(InDirectory):
     def test_gain_passes_even_if_etcd_is_faster(self) -> None:
         self.assertEqual(self.run_builds("builds", lambda _, name: {"old": 1, "ringd": 2, "etcd": 3}[name])[0], 0)
 
-    def test_replication_fails_for_a_loss_only_when_asked(self) -> None:
+    def test_set_of_writes_fails_for_a_loss_only_when_asked(self) -> None:
         for flags, code in (("", 0), ("--fail-above=20", 1), ("--fail-above=60", 0)):
             self.assertEqual(
-                self.run_builds(f"replication --only=full {flags}", lambda _, n: 1 + (n == "old"))[0], code
+                self.run_builds(f"builds --set=writes --only=full {flags}", lambda _, n: 1 + (n == "old"))[0], code
             )
 
     def test_order_alternates_and_a_variant_runs_without_etcd(self) -> None:
@@ -77,28 +77,27 @@ class Command(InDirectory):
         self.assertEqual((code, output.splitlines()[-1]), (1, "pods: failed on old: an event was lost"))
         self.assertEqual(sum(row == "writers" for row, _, _ in self.turns), 15)
 
-    def test_released_command_lines_keep_their_rows_and_rounds(self) -> None:
-        for name, words, expected in (
-            ("builds", [], ("headlines", 5, 20)),
-            ("builds", ["--only", "gets, 1 in flight"], ("small", 10, 1)),
-            ("builds", ["--repeats=4"], ("small", 10, 1)),
-            ("replication", [], ("writes", 3, 5)),
-            ("commits", ["--only=heartbeats"], ("micro", 3, 1)),
+    def test_each_set_has_its_own_rounds(self) -> None:
+        for words, expected in (
+            ([], ("headlines", 5, 20)),
+            (["--set=small"], ("small", 10, 1)),
+            (["--set=writes"], ("writes", 3, 5)),
+            (["--set=micro"], ("micro", 3, 1)),
         ):
-            command.complete(arguments := parse(name, ["sh", *words]))
+            command.complete(arguments := parse("builds", ["sh", *words]))
             self.assertEqual((arguments.set, arguments.rounds, arguments.seconds), expected)
 
     def test_unknown_row_or_binary_is_a_usage_error(self) -> None:
         for words in (["sh", "--only=nothing"], ["/nothing"], ["sh", "--only=import", "--no-etcd"]):
             self.assertRaises(UsageError, command.run, parse("builds", words))
 
-    def test_commits_compares_the_benchmarks_that_both_have(self) -> None:
+    def test_micro_compares_the_benchmarks_that_both_have(self) -> None:
         times = {"a": {"slow": 100, "steady": 100, "gone": 1}, "b": {"slow": 120, "steady": 103}}
         with (
             mock.patch.object(micro, "programs", lambda _: contextlib.nullcontext({"old": "a", "ringd": "b"})),
             mock.patch.object(micro, "measure", lambda b, *_: {"rows": {k: {"ns": v} for k, v in times[b].items()}}),
         ):
-            code, output = self.run_builds("commits --fail-above=10", lambda *_: 0)
+            code, output = self.run_builds("builds --set=micro --fail-above=10", lambda *_: 0)
         self.assertEqual((code, output.splitlines()[-1]), (1, "slow: CPU time: the new build is worse than the old"))
         self.assertNotIn("gone", output)
 

@@ -37,6 +37,20 @@ class LargestCluster(InDirectory):
         run = {key: value for key, value in GOOD.items() if key != "transfer_seconds"}
         self.assertFalse(largest.judge_leader(run | {"transfer_error": "the load ended first"})[0])
 
+    def test_smoke_test_fails_for_errors_but_not_for_slowness(self) -> None:
+        slow = GOOD | {"heartbeats": LATENCY | {"p99_us": 10**6}, "transfer_error": largest.TOO_LATE}
+        restart = {"start_seconds": 99, "pods": 5, "pods_before": 5}
+        results = {"steady": slow, "relist": slow, "leader": slow}
+        self.assertFalse(largest.has_worked(results))
+        results["restart"] = restart
+        self.assertTrue(largest.has_worked(results))
+        for symptom in (
+            {"steady": slow | {"failed": 1}},
+            {"leader": slow | {"transfer_error": "not the leader"}},
+            {"restart": restart | {"pods": 4}},
+        ):
+            self.assertFalse(largest.has_worked(results | symptom), symptom)
+
     def test_too_little_disk_or_memory_is_refused(self) -> None:
         arguments = parse("largest-cluster", [f"--directory={self.folder}"])
         for disk, memory, reason in ((31, 99, "GiB of disk"), (32, 15, "GiB of memory")):

@@ -1,14 +1,14 @@
-"""Tests of the groups neighbours and everyday, with a script in the place of the load generator."""
+"""Tests of the flood and its quiet neighbour, with a script in the place of the load generator."""
 
 import json
 import signal
 from unittest import mock
 
-from . import neighbours, objects, tables
+from . import neighbours
 from .cluster import Cluster
-from .figures import Json
 from .runner import Settings
 from .test_support import InDirectory
+from .workloads import Round
 
 OUTPUT = {"rate": 100, "p50_us": 1000, "p99_us": 9000, "gets": {"p99_us": 4000}, "errors": 0, "refused_share": 0.5}
 # Logs its scheduling policy and its arguments.
@@ -18,7 +18,6 @@ echo ready
 sleep 0.1
 echo '{json.dumps(OUTPUT)}'
 """
-WRITES = neighbours.FLOODS[-1]
 
 
 class Flows(InDirectory):
@@ -32,7 +31,7 @@ class Flows(InDirectory):
         self.store = neighbours.Store(Cluster("ringd", [self.member]), Settings())
 
     def test_flood_offers_five_times_the_peak_and_yields_its_core(self) -> None:
-        found = self.store.measure(WRITES, 0)
+        found = self.store.measure(neighbours.WRITES, 0)
         peak, quiet, flood = self.log.read_text().splitlines()
         self.assertNotIn("--rate", peak)
         self.assertRegex(quiet, "--prefix /registry/pods/ .*--calls quiet --rate 400 ")
@@ -47,37 +46,12 @@ class Flows(InDirectory):
         self.member.stop.assert_called_with(signal.SIGKILL)
 
 
-class Groups(InDirectory):
-    def measured(self, is_healthy: bool) -> tuple[Json, list[str]]:
-        """The results of one member's cases, and the servers that were started."""
-        runner = self.runner("neighbours-one")
-        store = mock.Mock()
-        with mock.patch.object(neighbours, "Store", return_value=store):
-            store.is_healthy.return_value = is_healthy
-            store.measure.return_value = OUTPUT | {"flood": OUTPUT, "died": int(not is_healthy)}
-            neighbours.GROUP.run(runner)
-        return runner.results, self.started_names()
-
+class Cases(InDirectory):
     def test_cases_share_healthy_servers_only(self) -> None:
-        self.assertEqual(self.measured(True)[1], ["ringd", "etcd"] * 3)
-        results, started = self.measured(False)
-        self.assertEqual(started, (["ringd"] * 4 + ["etcd"] * 4) * 3)
-        self.assertEqual(neighbours.GROUP.table(results).rows[-1][1], neighbours.DIED.title)
-
-    def test_both_groups_have_tables_without_epoll(self) -> None:
-        runs = {"ringd": [OUTPUT] * 3, "etcd": [OUTPUT | {"p50_us": 2000}] * 3}
-        workloads = {"everyday-500": {"keys": 3000, "seconds": 10, "runs": runs, "problems": []}}
-        results = self.measured(True)[0] | {
-            "everyday": {"servers": ["ringd", "ringd on epoll", "etcd"], "workloads": workloads}
-        }
-        text = "\n".join(tables.titled(table, "#") for table in tables.kubernetes_tables(results))
-        self.assertIn("500 updates/s offered | update p50 | 1 ms (1–1) | 2 ms (2–2) | 0.5× |", text)
-        self.assertIn("|  | flood refused | 50 % (50–50) | 50 % (50–50) | – |", text)
-        self.assertNotIn("epoll", text)
-
-    def test_a_smoke_run_has_them_only_by_name(self) -> None:
-        cases = ((objects.EVERYDAY, "everyday-100", 3), (neighbours.GROUP, "neighbours-three-lists", 8))
-        for group, name, count in cases:
-            self.assertEqual(group.selected((), "quick"), [])
-            self.assertEqual([each.name for each in group.selected((name,), "quick")], [name])
-            self.assertEqual(len(group.selected((), "default")), count)
+        case = neighbours.Case("writes", "", (), neighbours.WRITES, family="flood")
+        for is_healthy, started in ((True, 1), (False, 2)):
+            store = mock.Mock(**{"is_healthy.return_value": is_healthy, "measure.return_value": {"died": 0}})
+            with mock.patch.object(neighbours, "Store", return_value=store), Round(self.runner(), "ringd") as turn:
+                turn.measure(case)
+                turn.measure(case)
+            self.assertEqual(self.started_names(), ["ringd"] * started)

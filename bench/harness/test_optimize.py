@@ -1,4 +1,4 @@
-"""Checks the cargo commands of scripts/optimize, without building anything."""
+"""Tests of `scripts/bench optimize`: its cargo commands, without building, and its training on a debug build."""
 
 import argparse
 import pathlib
@@ -7,6 +7,10 @@ import unittest
 from unittest import mock
 
 from . import optimize
+from .machine import TARGET
+from .runner import Settings
+from .server import Server
+from .test_support import InDirectory
 
 HOST = "x86_64-unknown-linux-gnu"
 
@@ -51,3 +55,14 @@ class Builds(unittest.TestCase):
         different = {name for name in first | second if first.get(name) != second.get(name)}
         self.assertEqual(different, {"CARGO_ENCODED_RUSTFLAGS", "CARGO_TARGET_DIR"})
         self.assertIn("-Cprofile-use=", second["CARGO_ENCODED_RUSTFLAGS"])
+
+
+class Training(InDirectory):
+    def test_every_member_exits_cleanly_so_that_it_writes_its_counts(self) -> None:
+        settings = Settings("quick", seconds=0.5, keys=500)
+        with mock.patch.object(Server, "start", autospec=True, side_effect=Server.start) as start:
+            optimize.train(TARGET / "debug/ringd", TARGET / "debug/ringd-bench", settings, self.folder)
+        members = [call.args[0] for call in start.call_args_list]
+        self.assertEqual({member.process.returncode for member in members}, {0})
+        self.assertIn("--peer-client-cert-auth", members[0].command)
+        self.assertEqual(len(members[0].place.peers), 3)

@@ -14,7 +14,6 @@ from .figures import Figure, Json
 from .machine import ROOT, Failure
 from .network import ISOLATED
 from .release import ladder, plan, publish, report, saturation, steps
-from .release.publish import update_perf
 from .runner import Runner
 from .test_support import InDirectory
 
@@ -268,22 +267,3 @@ class Publishing(InDirectory):
         for reason, change in changes.items():
             self.assertRaisesRegex(Failure, reason, publish.write, model_results() | change, self.folder)
         self.assertEqual(self.perf.read_text(), self.original)
-
-    def test_update_perf_after_a_comparison_needs_no_release_run(self) -> None:
-        folders = (self.folder / "compare", self.folder, self.folder)
-        self.assertRaisesRegex(Failure, "no complete run", update_perf, *folders)
-        tables, release = self.folder / "compare/1/tables.md", self.folder / publish.FOLDER / "1/results.json"
-        for path, outcome in ((tables, "PERF.md is unchanged"), (release, "wrote the run")):
-            self.assertEqual(self.perf.read_text(), self.original)
-            path.parent.mkdir(parents=True)
-            path.write_text(json.dumps(model_results()))
-            self.assertIn(outcome, update_perf(*folders))
-
-    def test_update_perf_takes_the_newest_complete_run(self) -> None:
-        self.assertRaisesRegex(Failure, "no complete run", update_perf, self.folder, self.folder, self.folder)
-        for day, change in enumerate(({}, {}, {"quick": True}, {"finished": ["put"]}), 1):
-            results, folder = model_results() | change, self.folder / publish.FOLDER / str(day)
-            results["machine"]["time"] = f"2026-01-0{day}"
-            folder.mkdir(parents=True)
-            (folder / "results.json").write_text(json.dumps(results))
-        self.assertIn("2026-01-02", update_perf(self.folder, self.folder, self.folder))

@@ -1,9 +1,8 @@
-"""Tests of the report and the tables, from stored results: figures, pictures, and how a browser takes the page.
+"""Tests of the report of `scripts/bench hosts`, from stored results: its pictures, and how a browser takes the page.
 
 The browser is Chromium or Chrome, headless. Where there is none the page is parsed only, and the test says so.
 """
 
-import copy
 import html.parser
 import json
 import pathlib
@@ -13,7 +12,9 @@ import subprocess
 import tempfile
 import unittest
 
-from . import charts, compare, grpc, report, runs, scenarios, summary, tables
+from . import charts
+from .hosts import plan
+from .hosts.page import html as page_of
 
 STORED = pathlib.Path(__file__).resolve().parent / "testdata/results.json"
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
@@ -98,10 +99,10 @@ class Marks(html.parser.HTMLParser):
 
 class Report(unittest.TestCase):
     def test_every_chart_has_marks_of_some_size_and_nothing_is_fetched(self):
-        page = Marks(report.page(stored()))
+        page = Marks(page_of(stored()))
         self.assertEqual(page.open, [])
         self.assertEqual(page.fetched, ["data:,"])
-        self.assertGreater(len(page.charts), 30)
+        self.assertGreater(len(page.charts), 5)
         for name, marks in page.charts:
             self.assertTrue(any(large(tag, attributes) for tag, attributes in marks), name)
             for _, attributes in marks:
@@ -109,19 +110,12 @@ class Report(unittest.TestCase):
                 self.assertNotRegex(drawn, "nan|inf|None", name)
 
     def test_the_kinds_of_pictures_are_all_there(self):
-        names = [name for name, _ in Marks(report.page(stored())).charts]
-        wanted = ["Latency: Durable puts, 512 in flight", "Throughput", "Server CPU for one call", "Calls per second"]
-        wanted += ["p99 of each second", "Durable puts arriving on a schedule", "Resident memory", "Data directory"]
-        wanted += ["Server CPU", "Memory on top", "Restart"]
-        wanted += ["Without writes after the leader's kill -9", "Gaps after the leader's kill -9"]
-        wanted += [f"{each.title}: {each.scenarios[0].name}: throughput" for each in scenarios.SWEEPS]
-        for name in wanted:
-            self.assertIn(name, names)
-        # Memory and files both at rest and second by second.
-        self.assertEqual([names.count(name) for name in ("Resident memory", "Data directory")], [2, 2])
+        names = [name for name, _ in Marks(page_of(stored())).charts]
+        scaled = [load.title for load in plan.SCALED]
+        self.assertEqual(names, ["Throughput", plan.CPU.title, "p50", "p90", "p99", *scaled])
 
     def test_a_browser_takes_it_without_a_complaint_and_draws_it(self):
-        page = report.page(stored()).replace("</body>", PROBE + "</body>")
+        page = page_of(stored()).replace("</body>", PROBE + "</body>")
         for width in (1280, 500):
             seen = browse(page, width)
             if seen is None:
@@ -148,40 +142,23 @@ class Report(unittest.TestCase):
 
     def test_what_people_name_is_escaped(self):
         results = stored()
-        results["machine"]["cpu"] = "<script>alert(1)</script>"
-        self.assertNotIn("<script>alert", report.page(results))
+        next(iter(results["hosts"].values()))["cpu"] = "<script>alert(1)</script>"
+        self.assertNotIn("<script>alert", page_of(results))
 
     def test_results_with_holes_make_a_page(self):
         results = stored()
-        for key in ("scenarios", "curves", "sweeps", "checks"):
-            results[key] = []
-        results.update(loaded={}, restarts={})
-        results.pop("versions")
-        results["failovers"] = {server: [] for server in results["failovers"]}
-        self.assertIn("<h1>", report.page(results))
-        self.assertNotIn("Failover", report.page(results))
-        self.assertEqual(tables.failover_rows(results), [])
-        self.assertIn("## Checks", tables.markdown(results))
-        self.assertTrue(tables.terminal(results))
-
-    def test_figures_of_an_older_load_generator_make_a_page(self):
-        results = stored()
-        for scenario in results["scenarios"]:
-            for each in scenario["runs"].values():
-                for run in each:
-                    for key in ("latency", "series", "p999_us", "puts_rate", "bytes", "server_cpu_us"):
-                        run.pop(key, None)
-        names = [name for name, _ in Marks(report.page(results)).charts]
-        self.assertIn("Latency: Durable puts, 512 in flight", names)
-        self.assertNotIn("Calls per second", names)
+        for group in ("headlines", "latency", "cores"):
+            del results[group]
+        self.assertIn("<h1>", page_of(results))
+        self.assertEqual(Marks(page_of(results)).charts, [])
 
     def test_it_says_when_the_figures_are_worth_nothing(self):
         results = stored()
-        self.assertNotIn('class="warning"', report.page(results))
+        self.assertNotIn('class="warning"', page_of(results))
         results["settings"]["form"] = "quick"
-        self.assertIn("smoke run", report.page(results))
+        self.assertIn("smoke run", page_of(results))
         results["checks"].append({"check": "something", "holds": False})
-        self.assertIn("1 checks failed", report.page(results))
+        self.assertIn("1 checks failed", page_of(results))
 
 
 def large(tag, attributes):
@@ -193,114 +170,11 @@ def large(tag, attributes):
     return len(set(attributes["points"].split())) > 1
 
 
-class Figures(unittest.TestCase):
-    def test_disk_latency_prints_the_rows_that_are_read(self):
-        source = (runs.ROOT / "bench/src/bin/disk_latency.rs").read_text()
-        for row in compare.DISK_LATENCY_ROWS:
-            self.assertIn(f'"{row}"', source)
-
-    def test_ringd_on_epoll_has_a_colour_of_its_own(self):
-        results = stored()
-        ours, other = results["ours"], "ringd on epoll"
-        results["also_ours"], results["servers"][other] = [other], results["servers"][ours]
-        for scenario in results["scenarios"]:
-            if scenario["runs"].get(ours):
-                slower = [{**run, "rate": run["rate"] / 100} for run in scenario["runs"][ours]]
-                scenario["runs"][other] = slower
-        colours = [report.style(results, server) for server in summary.servers(results)]
-        self.assertEqual(colours, list(range(len(colours))))
-        self.assertIn(other, report.page(results))
-
-    def test_rounds_become_medians(self):
-        runs_of = [{"rate": rate, "calls": 100, "latency": [[0.5, rate], [0.9, 9]]} for rate in (1, 30, 2)]
-        found = summary.median(runs_of)
-        self.assertEqual(found["rate"], 2)
-        self.assertEqual(found["latency"], [[0.5, 2], [0.9, 9]])
-
-    def test_what_goes_on_beside_has_figures_of_its_own(self):
-        run = {"seconds": 2.0, "rate": 30, "drained_seconds": 1.5, "beside": {"lists": {"byte_rate": 5, "p99_us": 7}}}
-        found = summary.derive(run)
-        self.assertEqual((found["lists_byte_rate"], found["lists_p99_us"], found["drained_us"]), (5, 7, 1.5e6))
-        text = tables.markdown(stored())
-        self.assertIn("bytes per second of the lists beside", text)
-        self.assertIn("until the last lease had expired", text)
-
-    def test_events_and_bytes_become_rates(self):
-        self.assertEqual(summary.derive({"seconds": 2.0, "rate": 30, "puts_rate": 3})["event_rate"], 30)
-        self.assertEqual(summary.derive({"seconds": 2.0, "bytes": 40})["byte_rate"], 20)
-
-    def test_kills_are_told_with_their_spread_and_drawn_one_by_one(self):
-        results = stored()
-        self.assertIn(["ringd", "4", "0.99 s", "1.02 s", "1.25 s"], tables.failover_rows(results))
-        for text in (tables.markdown(results), tables.terminal(results)):
-            self.assertIn("1.25 s", text)
-        charts_of = dict(Marks(report.page(results)).charts)
-        marks = charts_of["Gaps after the leader's kill -9"]
-        self.assertEqual(sum(tag == "circle" for tag, _ in marks), 12)
-        tips = [attributes.get("data-tip") for tag, attributes in marks if tag == "circle"]
-        self.assertIn("ringd: 1.25 s", tips)
-
-    def test_ratios_read_as_multiples_or_parts(self):
-        self.assertEqual(
-            [summary.reached(value) for value in (12.34, 1, 0.25, 1234)], ["12.3 ×", "1 ×", "1/4", "1 234 ×"]
-        )
-
-    def test_tables_name_the_machine_and_what_is_missing(self):
-        text = tables.markdown(stored())
-        for wanted in (
-            "A machine that was made up",
-            "| Durable puts, 512 in flight |",
-            "not in this ringd-bench",
-        ):
-            self.assertIn(wanted, text)
-        self.assertNotIn(str(runs.ROOT), text)
-
-    def test_a_failed_check_is_in_the_tables(self):
-        results = copy.deepcopy(stored())
-        results["checks"].append({"check": "keys are there", "holds": False})
-        self.assertIn("FAILED: keys are there", tables.markdown(results))
-
-    def test_the_kinds_of_work_that_were_asked_for_are_there(self):
-        """Those of etcd's benchmark and of Kubernetes; each in closed loop, and what has to carry a load in open loop."""
-        every = [each for stage in scenarios.STAGES for each in stage.scenarios]
-        wanted = "put get mixed txn-put txn-mixed stm range watch watch-latency watch-get lease-grant lease-keepalive"
-        wanted += " lease-churn lease-flood heartbeats churn list-storm apiserver-restart"
-        self.assertEqual(set(wanted.split()) - {each.command for each in every}, set())
-        flags = {flag for each in every for flag in each.flags}
-        wanted = {"--limit", "--prefix-digits", "--paginate", "--stream", "--consistency", "--compact-interval"}
-        self.assertEqual(wanted - flags, set())
-        self.assertEqual({each.command for each in every if each.share_of}, {"put", "heartbeats", "list-storm"})
-        curves = {each.command for stage in scenarios.STAGES for each in stage.curves}
-        self.assertEqual(curves, {"put", "get", "heartbeats"})
-        self.assertEqual(len(scenarios.SWEEPS), len({each.name for each in scenarios.SWEEPS}), 6)
-
-    def test_names_are_given_once(self):
-        names = [each.name for stage in scenarios.STAGES for each in stage.scenarios]
-        self.assertEqual(len(names), len(set(names)))
-
-
-class Checks(unittest.TestCase):
-    def test_a_run_counts_only_with_its_work_done(self):
-        run = {"calls": 10, "failed": 0, "revision_rose": 12, "seconds": 1.0}
-        self.assertTrue(runs.verify(run, 12)[0])
-        self.assertFalse(runs.verify(run, 11)[0])
-        self.assertFalse(runs.verify({**run, "failed": 1}, 12)[0])
-        self.assertFalse(runs.verify({**run, "calls": 0}, 12)[0])
-
-    def test_a_load_of_watches_has_to_have_put(self):
-        run = {"calls": 10, "failed": 0, "puts_rate": 5.0, "seconds": 2.0}
-        self.assertTrue(runs.verify(run, 10)[0])
-        self.assertFalse(runs.verify(run, 9)[0])
-        self.assertFalse(runs.verify({**run, "puts_rate": 0}, 0)[0])
-
-
 class Axes(unittest.TestCase):
     def test_ticks_lie_within_the_axis(self):
         for kind, values in (
             ("linear", (0, 7)),
             ("log", (3, 4e5)),
-            ("bytes", (64, 1 << 20)),
-            ("quantile", (0, 0.9999)),
         ):
             axis = charts.Axis("", kind, str)
             low, high = charts.bounds(axis, values)
@@ -313,16 +187,6 @@ class Axes(unittest.TestCase):
         axis = charts.Axis("", "log", str)
         line = charts.Line(0, "ringd", [(1, 1, ""), (2, 0, ""), (3, None, ""), (10, 5, "last")])
         self.assertEqual(charts.clean(line, axis, axis).points, [(1, 1, ""), (10, 5, "last")])
-
-
-class Calls(unittest.TestCase):
-    def test_messages_come_back_as_they_were(self):
-        packed = grpc.message(f1=b"key", f3=300, f9=True, f4=0, f5=b"")
-        self.assertEqual(grpc.fields(packed), {1: b"key", 3: 300, 9: 1})
-
-    def test_nobody_there_is_a_failed_call(self):
-        with self.assertRaises(grpc.CallFailed):
-            grpc.status("127.0.0.1:1")
 
 
 if __name__ == "__main__":

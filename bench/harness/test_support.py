@@ -31,7 +31,7 @@ class InDirectory(unittest.TestCase):
         return path
 
     def runner(self, *only: str, **settings: float) -> Runner:
-        """Of ringd and etcd 3.5.1, whose processes are mocks. `self.started` has the members."""
+        """Of ringd and etcd, whose processes are mocks. `self.started` has the members."""
         self.started: list[Server] = []
 
         def start(server: Server) -> None:
@@ -42,7 +42,7 @@ class InDirectory(unittest.TestCase):
         self.stack.enter_context(mock.patch.object(Server, "start", start))
         self.stack.enter_context(mock.patch.object(Cluster, "await_ready"))
         programs = dict.fromkeys((OURS, OURS_ON_EPOLL, "etcd"), ("unused",))
-        results = {"references": ["etcd"], "servers": {"etcd": {"version": "3.5.1"}}}
+        results = {"references": ["etcd"]}
         paths = {"output": self.folder, "work": self.folder, "go_bench": self.folder / "apiserver-bench"}
         return Runner(Settings(only=only, **settings), programs, self.folder / "ringd-bench", results, **paths)
 

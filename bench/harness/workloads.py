@@ -1,8 +1,6 @@
-"""Kubernetes' workloads as data: how a group of them is selected, run in rounds and shown as a table."""
+"""Workloads as data: how a group of them is selected, run in rounds and shown as a table."""
 
 import abc
-import itertools
-import shutil
 import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
@@ -10,11 +8,16 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, Generic, TypeVar
 
 from . import figures
-from .figures import OURS, OURS_ON_EPOLL, Figure, Json, Table
+from .figures import OURS, Figure, Json, Table
 from .machine import Failure, NotAvailable, say
 from .runner import Runner
 
 Subject = TypeVar("Subject")
+
+# The size of small values, and the load generator's flags for 512 calls in flight and for one.
+VALUE_BYTES = 256
+DEEP = ("--connections", 16, "--streams", 32)
+SHALLOW = ("--connections", 1, "--streams", 1)
 
 
 @dataclass(frozen=True)
@@ -23,10 +26,8 @@ class Workload(abc.ABC, Generic[Subject]):
     title: str
     shown: tuple[Figure, ...]
     _: KW_ONLY
-    # Consecutive workloads of one family share a `setup` in each round. The family's name selects all of them.
+    # Consecutive workloads of one family share a `setup` in each round.
     family: str = ""
-    # Whether it runs without `--full` or its name.
-    is_default: bool = True
     members: int = 1
     tls: bool = False
     # Instead of the group's.
@@ -46,17 +47,6 @@ class Workload(abc.ABC, Generic[Subject]):
     def conditions(self, runner: Runner) -> Json:
         """What the results record beside the runs."""
         return {"seconds": runner.settings.seconds}
-
-    def probe(self, runner: Runner) -> Json:
-        """Further conditions, which depend on the machine. Raises `NotAvailable` if it cannot run the workload."""
-        if self.tls and not shutil.which("openssl"):
-            raise NotAvailable("openssl is not installed")
-        if self.tls and any(runner.version(name) < (3, 6) for name in runner.results["references"][-1:]):
-            raise NotAvailable("TLS 1.3 needs etcd 3.6 or newer")
-        return {}
-
-    def rows(self, title: str, group: Json) -> list[list[str]]:
-        return figures.rows(title, self.shown, group["workloads"][self.name]["runs"], group["servers"])
 
 
 class Round(ExitStack):
@@ -105,53 +95,31 @@ class Group:
     # The text above the table, from the results of its workloads by name.
     method: Callable[[Json], str]
     workloads: Sequence[Workload[Any]]
-    has_epoll: bool = False
-    is_in_smoke_test: bool = True
 
-    @property
-    def names(self) -> set[str]:
-        return {self.name, *(name for each in self.workloads for name in (each.name, each.family) if name)}
-
-    def selected(self, only: tuple[str, ...], form: str) -> list[Workload[Any]]:
-        has_group = self.name in only or not only and (self.is_in_smoke_test or form != "quick")
-        usual = [each for each in self.workloads if has_group and (each.is_default or form != "default")]
-        return [each for each in self.workloads if each in usual or each.name in only or each.family in only]
+    def selected(self, only: tuple[str, ...]) -> list[Workload[Any]]:
+        return [each for each in self.workloads if not only or self.name in only or each.name in only]
 
     def run(self, runner: Runner) -> None:
-        servers = [OURS, *([OURS_ON_EPOLL] if self.has_epoll else []), *runner.results["references"][-1:]]
-        selected = self.selected(runner.settings.only, runner.settings.form)
+        servers = [OURS, *runner.results["references"][-1:]]
         with runner.scope() as scoped:
-            for _, family in itertools.groupby(selected, lambda each: each.family or each.name):
+            for workload in self.selected(runner.settings.only):
                 group = runner.results.setdefault(self.name, {"servers": servers, "workloads": {}})
-                run_family(scoped, list(family), group)
+                names = workload.servers or servers
+                about = workload.conditions(runner) | {"runs": {name: [] for name in names}, "problems": []}
+                group["workloads"][workload.name] = about
+                for name in list(names) * runner.settings.rounds:
+                    with Round(scoped, name) as turn:
+                        turn.record(workload, about)
 
     def table(self, results: Json) -> Table:
         group = results.get(self.name, {"servers": [], "workloads": {}})
-        servers = [name for name in group["servers"] if self.has_epoll or name != OURS_ON_EPOLL]
+        servers = group["servers"]
         measured = {}
         rows = []
         for workload in self.workloads:
             if about := group["workloads"].get(workload.name):
                 measured[workload.name] = about
-                title = workload.title.format(keys=figures.digits(about.get("keys", 0)))
                 if any(about["runs"].values()):
-                    rows += workload.rows(title, group | {"servers": servers})
-                rows += figures.problem_rows(title, about["problems"], servers)
+                    rows += figures.rows(workload.title, workload.shown, about["runs"], servers)
+                rows += figures.problem_rows(workload.title, about["problems"], servers)
         return Table(self.title, self.method(measured), figures.headings(servers), rows)
-
-
-def run_family(runner: Runner, family: list[Workload[Any]], group: Json) -> None:
-    servers = family[0].servers or group["servers"]
-    possible = []
-    for workload in family:
-        about: Json = workload.conditions(runner) | {"runs": {name: [] for name in servers}, "problems": []}
-        group["workloads"][workload.name] = about
-        try:
-            about |= workload.probe(runner)
-            possible.append((workload, about))
-        except NotAvailable as lack:
-            about["problems"].append(f"not measured: {lack}")
-    for name in servers * runner.settings.rounds:
-        with Round(runner, name) as turn:
-            for workload, about in possible:
-                turn.record(workload, about)

@@ -1,5 +1,5 @@
 //! `cargo bench`: microbenchmarks of the most expensive parts of a request, each in one thread without a disk or a
-//! socket, to detect regressions. `scripts/bench-commits` uses them to compare two commits.
+//! socket, to detect regressions. `scripts/bench builds --set micro` uses them to compare two commits.
 //!
 //! Times are thread CPU time (`clock`). Each module describes what it measures; batched benchmarks also report
 //! per-element throughput ("thrpt").

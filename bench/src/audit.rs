@@ -21,23 +21,17 @@ pub struct KeyChangeSummary {
     pub key_hash: u32,
     /// The length of the value; 0 for a deletion.
     pub value_bytes: u32,
-    /// The `mod_revision` before the write; 0 for a creation.
-    pub previous_revision: i64,
-    /// The versions after and before the write, and the previous value's length; `None` if the writer does not know.
-    pub details: Option<[u32; 3]>,
+    /// The key's version after the write; `None` if the writer does not know.
+    pub version: Option<u64>,
 }
 
 impl KeyChangeSummary {
     pub fn of(resource: KubeResourceKind, event: &Event) -> KeyChangeSummary {
-        let Event { row, previous, .. } = event;
-        // A prev_kv without its value counts as missing.
-        let has_previous = previous.value_bytes > 0;
         KeyChangeSummary {
             resource,
             key_hash: event.key_hash,
-            value_bytes: row.value_bytes,
-            previous_revision: if has_previous { previous.mod_revision } else { 0 },
-            details: Some([row.version as u32, previous.version as u32, previous.value_bytes]),
+            value_bytes: event.row.value_bytes,
+            version: Some(event.row.version),
         }
     }
 }
@@ -99,8 +93,6 @@ pub struct WatchDeliveryVerifier {
     pending: FxHashMap<i64, UndeliveredRevision>,
     /// By revision, the number of Kubernetes Events that each apiserver saw deleted by a lease expiry, not by a write.
     expiries: BTreeMap<i64, Vec<u32>>,
-    /// Events up to this revision may lack their `prev_kv`, because a compaction may have removed it.
-    pub compacted: i64,
     /// Failed writes, which may still have taken effect.
     pub unknown_writes: usize,
     /// Verified events; the caller drains them.
@@ -122,7 +114,6 @@ impl WatchDeliveryVerifier {
             positions: std::array::from_fn(|_| (0..apiservers).map(position).collect()),
             pending: FxHashMap::default(),
             expiries: BTreeMap::new(),
-            compacted: 0,
             unknown_writes: 0,
             deliveries: Vec::new(),
         }
@@ -188,11 +179,8 @@ impl WatchDeliveryVerifier {
             missing: positions.iter().filter(|watch| !watch.was_listed(revision)).count(),
         });
         let mut expected = pending.change;
-        if expected.details.is_none() || change.details.is_none() || revision <= self.compacted {
-            expected.details = change.details;
-        }
-        if revision <= self.compacted {
-            expected.previous_revision = change.previous_revision;
+        if expected.version.is_none() || change.version.is_none() {
+            expected.version = change.version;
         }
         if expected != change {
             return Err(violation(format!(
@@ -287,8 +275,7 @@ mod tests {
         resource: KubeResourceKind::Pods,
         key_hash: 7,
         value_bytes: 100,
-        previous_revision: 3,
-        details: Some([1, 1, 100]),
+        version: Some(1),
     };
 
     fn event(revision: i64) -> Event {
@@ -300,7 +287,6 @@ mod tests {
         Event {
             key_hash: 7,
             row: row(revision),
-            previous: row(3),
             ..Event::default()
         }
     }
@@ -347,15 +333,17 @@ mod tests {
     }
 
     #[test]
-    fn wrong_key_type_or_previous_value_fails() {
-        let (good, previous) = (event(12), KeyValueMetadata::default());
+    fn wrong_key_type_length_or_version_fails() {
+        let good = event(12);
         let mut short = good;
-        short.previous.value_bytes = 99;
+        short.row.value_bytes = 99;
+        let mut newer = good;
+        newer.row.version = 2;
         for wrong in [
             short,
+            newer,
             Event { key_hash: 8, ..good },
             Event { deleted: true, ..good },
-            Event { previous, ..good },
         ] {
             assert_eq!(verdict(&[event(11), wrong, event(13)]), None, "{wrong:?}");
         }

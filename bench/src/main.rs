@@ -8,7 +8,6 @@ mod client;
 mod control_plane;
 mod flags;
 mod flow;
-mod kubernetes;
 mod load;
 mod noise;
 mod objects;
@@ -16,7 +15,6 @@ mod process;
 mod resource;
 mod shape;
 mod usage;
-mod watch;
 
 use flags::CommandError;
 use std::process::ExitCode;
@@ -32,7 +30,6 @@ fn main() -> ExitCode {
         "flow" => flow::main(scenario, flags),
         "objects" | "objects-load" | "objects-list" | "objects-get" => objects::main(scenario, flags),
         "shape" => shape::main(scenario, flags),
-        "watch" | "watch-latency" | "watch-get" => watch::main(scenario, flags),
         _ => load::main(scenario, flags),
     };
     match outcome {

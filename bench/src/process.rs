@@ -1,4 +1,4 @@
-//! CPU, memory and disk usage of one or more processes, from proc_pid_stat(5) and proc_pid_status(5).
+//! CPU and memory usage of one or more processes, from proc_pid_stat(5) and proc_pid_status(5).
 
 use std::io;
 use std::str::FromStr;
@@ -73,12 +73,6 @@ fn parse_stat(text: &str) -> Option<Duration> {
 pub fn resident_bytes(processes: impl Into<ServerProcessIds>) -> io::Result<(u64, u64)> {
     let (all, anonymous) = sum_fields(processes.into(), "status", "VmRSS:", "RssAnon:")?;
     Ok((all << 10, anonymous << 10))
-}
-
-/// Bytes that processes have caused to be read from and written to storage: proc_pid_io(5). Direct I/O, io_uring and
-/// major faults count; page cache hits do not, and buffered writes count when they dirty a page.
-pub fn disk_bytes(processes: ServerProcessIds) -> io::Result<(u64, u64)> {
-    sum_fields(processes, "io", "read_bytes:", "write_bytes:")
 }
 
 /// The sums of two named numbers in a file of each process.

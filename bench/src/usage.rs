@@ -1,13 +1,13 @@
 //! The resources that server and load generator use between two moments, and the figures derived from them.
 
-use crate::load::series::distribution;
-use crate::process::{ServerProcessIds, cpu_time, disk_bytes, resident_bytes};
+use crate::process::{ServerProcessIds, cpu_time, resident_bytes};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
+
+/// The highest latency that a histogram can distinguish.
+const LATENCY_NS_MAX: u64 = 600_000_000_000;
 
 #[derive(Clone, Copy)]
 pub struct CpuSample {
@@ -46,79 +46,47 @@ impl CpuUsage {
         json!({"client_busy": self.client / self.seconds, "server_busy": self.server.map(|cpu| cpu / self.seconds)})
     }
 
-    pub fn server_micros_per(&self, calls: u64) -> Value {
-        json!(self.server.map(|cpu| cpu * 1e6 / calls.max(1) as f64))
-    }
-
-    fn report(&self, calls: u64, latency_ns: &Histogram<u64>) -> Value {
+    pub fn report(&self, calls: u64, latency_ns: &Histogram<u64>) -> Value {
         let mut report = percentiles(latency_ns);
         report["calls"] = json!(calls);
         report["seconds"] = json!(self.seconds);
         report["rate"] = json!(calls as f64 / self.seconds);
         report["client_cpu_us"] = json!(self.client * 1e6 / calls.max(1) as f64);
         report["client_busy"] = json!(self.client / self.seconds);
-        report
-    }
-
-    /// The JSON report for `calls` calls, with the whole distribution of their latencies.
-    pub fn full_report(&self, calls: u64, latency_ns: &Histogram<u64>) -> Value {
-        let mut report = self.report(calls, latency_ns);
-        report["server_cpu_us"] = self.server_micros_per(calls);
-        report["p999_us"] = json!(micros_at(latency_ns, 0.999));
-        report["latency"] = json!(distribution(latency_ns));
-        report["failed"] = json!(0);
+        report["server_cpu_us"] = json!(self.server.map(|cpu| cpu * 1e6 / calls.max(1) as f64));
         report
     }
 }
 
 pub struct ResourceUsageSample {
     cpu: CpuSample,
-    /// The server's disk bytes read and written; `None` without permission to see them.
-    disk: Option<(u64, u64)>,
     resident: Option<(u64, u64)>,
-    device_written: Option<u64>,
 }
 
 impl ResourceUsageSample {
-    pub fn now(server: Option<ServerProcessIds>, device_of: Option<&Path>) -> io::Result<ResourceUsageSample> {
+    pub fn now(server: Option<ServerProcessIds>) -> io::Result<ResourceUsageSample> {
         Ok(ResourceUsageSample {
             cpu: CpuSample::take(server, Instant::now())?,
-            disk: server.and_then(|server| disk_bytes(server).ok()),
             resident: server.map(resident_bytes).transpose()?,
-            device_written: device_of.and_then(device_written_bytes),
         })
     }
 
     /// The JSON report for the `calls` calls that completed between the samples `self` and `end`.
     pub fn report(&self, end: &ResourceUsageSample, calls: u64, latency_ns: &Histogram<u64>) -> Value {
         let usage = end.cpu.since(&self.cpu);
-        let per_call = |start: u64, end: u64| json!(end.saturating_sub(start) as f64 / calls.max(1) as f64);
         let mut report = usage.report(calls, latency_ns);
-        if let (Some(start), Some(end)) = (self.device_written, end.device_written) {
-            report["device_written_bytes_per_call"] = per_call(start, end);
-        }
         if let Some((all, anonymous)) = end.resident {
-            report["server_cpu_us"] = usage.server_micros_per(calls);
             report["server_busy"] = usage.busy()["server_busy"].take();
             report["rss_bytes"] = json!(all);
             report["rss_anonymous_bytes"] = json!(anonymous);
-        }
-        if let (Some(start), Some(end)) = (self.disk, end.disk) {
-            report["disk_read_bytes_per_call"] = per_call(start.0, end.0);
-            report["disk_written_bytes_per_call"] = per_call(start.1, end.1);
         }
         report
     }
 }
 
-/// Bytes that all processes have written to the block device under `path`; `None` if there is no such device.
-/// A process's own counter can overstate buffered writes: it is charged a whole folio for dirtying one block of it.
-fn device_written_bytes(path: &Path) -> Option<u64> {
-    const SECTORS_WRITTEN: usize = 6;
-    let device = std::fs::metadata(path).ok()?.dev();
-    let stat = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
-    let text = std::fs::read_to_string(stat).ok()?;
-    Some(text.split_whitespace().nth(SECTORS_WRITTEN)?.parse::<u64>().ok()? * 512)
+/// A latency histogram in nanoseconds, with three significant digits.
+pub fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the bounds are valid")
 }
 
 pub fn micros_at(latency_ns: &Histogram<u64>, quantile: f64) -> f64 {
@@ -166,9 +134,6 @@ pub fn counters_summary(report: &Value) -> String {
         ("refused", "requests refused", 1.0),
         ("compactions", "compactions", 1.0),
         ("server_cpu_us", "server CPU per call, µs", 1.0),
-        ("disk_written_bytes_per_call", "disk bytes written per call", 1.0),
-        ("device_written_bytes_per_call", "device bytes written per call", 1.0),
-        ("disk_read_bytes_per_call", "disk bytes read per call", 1.0),
         ("rss_bytes", "server RSS, MiB", MIB),
         ("server_busy", "server CPU, % of a core", 0.01),
         ("client_busy", "load generator CPU, % of a core", 0.01),

@@ -83,8 +83,7 @@ fn every_page_is_linked_from_the_readme_of_a_folder_above_it() {
 fn scripts_are_documented() {
     let page = read("CONTRIBUTING.md") + &read("docs/internals/testing.md");
     let names = list("scripts");
-    let is_alias = |name: &str| read(name).contains(r#"exec "$(dirname "$0")/bench" "#);
-    let missing = names.iter().filter(|name| !page.contains(&name[..]) && !is_alias(name));
+    let missing = names.iter().filter(|name| !page.contains(&name[..]));
     assert_none(missing.map(|name| format!("CONTRIBUTING.md does not mention {name}")));
     let commands = code_spans(&page).filter(|span| span.starts_with("scripts/"));
     let scripts = commands.filter_map(|command| command.split_whitespace().next());

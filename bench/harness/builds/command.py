@@ -1,9 +1,9 @@
 """Compares a build of ringd with an older one, and with etcd. The servers take turns, and their order alternates.
 
   headlines  pods, pods-alone, pods-epoll, pods-random, writers, paced, lone, lone-single, import: 5 rounds of 20 s
-  writes     the costs of a write, also with TLS and beside floods: 3 rounds of 5 s (`scripts/bench replication`)
-  small      256-byte values on one member, without etcd: 10 rounds of 1 s (scripts/compare-builds)
-  micro      bench/micro at the commits OLD and NEW, by default HEAD: 3 rounds of 1 s (`scripts/bench commits`)
+  writes     the costs of a write, also with TLS and beside floods: 3 rounds of 5 s
+  small      256-byte values on one member, without etcd: 10 rounds of 1 s
+  micro      bench/micro at the commits OLD and NEW, by default HEAD: 3 rounds of 1 s
 
 Prints Markdown, and leaves results.json in target/builds/<time>/. A ratio is the median of the rounds' ratios, with
 their range. Exits with 1 and names the row if it failed or, for headlines and small, if the new build is worse: by more
@@ -23,7 +23,7 @@ from typing import Any
 
 from .. import figures, neighbours, options, repeatable
 from ..figures import OURS, Json, Runs
-from ..machine import TARGET, Failure, say
+from ..machine import Failure, say
 from ..options import Option, UsageError
 from ..programs import tool
 from ..release.plan import FLOOD_PODS
@@ -32,7 +32,7 @@ from ..runner import Runner, Settings
 from ..workloads import Round, Workload
 from . import micro, report
 from .report import ETCD, OLD
-from .rows import ROWS, SETS, SMALL, FullLoad, Small
+from .rows import ROWS, SETS, FullLoad, Small
 
 SETTLE_SECONDS = 2
 QUICK_KEYS = 1_000
@@ -60,7 +60,7 @@ PERCENT = options.at_least(0.0)
 OPTIONS = (
     Option("old", None, "the ringd binary to compare with", metavar="OLD"),
     Option("new", None, "the same as --ringd", metavar="NEW", nargs="?"),
-    Option("--set", None, "of rows (headlines)", choices=DEFAULTS),
+    Option("--set", "headlines", "of rows", choices=DEFAULTS),
     Option("--only", None, "a row of any set, or for micro a regular expression; may be repeated", action="append"),
     options.rounds(None),
     Option("--seconds", None, "of each run", type=options.POSITIVE),
@@ -84,10 +84,7 @@ OPTIONS = (
 
 
 def complete(arguments: argparse.Namespace) -> Defaults:
-    """Chooses the set, and with it the defaults."""
-    # Released scripts have no --set, but name such rows or pass such flags.
-    is_small = set(arguments.only) <= set(SMALL) if arguments.only else arguments.keys or arguments.repeats > 1
-    arguments.set = arguments.set or ("small" if is_small else "headlines")
+    """Applies the defaults of the set."""
     defaults = DEFAULTS[arguments.set]
     arguments.rounds = arguments.rounds or (1 if arguments.quick else defaults.rounds)
     arguments.seconds = arguments.seconds or (1.0 if arguments.quick else defaults.seconds)
@@ -118,10 +115,6 @@ def open_runner(arguments: argparse.Namespace, rows: list[Workload[Any]]) -> Run
     except argparse.ArgumentTypeError as error:
         raise UsageError(error) from error
     options.exclusive(arguments, "new", "ringd")
-    if arguments.set == "small":
-        # scripts/compare-builds has never needed cargo.
-        arguments.ringd = arguments.ringd or TARGET / "release/ringd"
-        arguments.loader = arguments.loader or TARGET / "release/ringd-bench"
     servers: dict[str, Path | None] = {OURS: new or arguments.ringd, OLD: old}
     for path in arguments.also or ():
         servers[f"{path.name} ({len(servers) + 1})" if path.name in (*servers, ETCD) else path.name] = path
@@ -133,7 +126,7 @@ def open_runner(arguments: argparse.Namespace, rows: list[Workload[Any]]) -> Run
     runner = Runner.open(arguments, servers, settings)
     for name in (OURS, OLD) if arguments.epoll else ():
         runner.programs[f"{name} on epoll"] = (*runner.programs[name], "--io-driver=epoll")
-    runner.keep("replication" if arguments.set == "writes" else "builds", arguments.output, probes={}, failures={})
+    runner.keep("builds", arguments.output, probes={}, failures={})
     return runner
 
 

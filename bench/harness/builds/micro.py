@@ -16,10 +16,9 @@ from ..process import output_of
 from .report import OLD
 
 # The builds stay there, which shortens the next run.
-WORK = TARGET / "bench-commits"
+WORK = TARGET / "builds-micro"
 BENCH = "hot"
-# The second is that of commits before 0.2.0.
-SOURCES = ("bench/micro", "benches/hot")
+SOURCES = "bench/micro"
 
 
 def git(*words: object) -> str:
@@ -40,9 +39,9 @@ def check_out(name: str, path: Path, stack: ExitStack) -> Path:
     stack.callback(remove_worktree, path)
     git("worktree", "add", "--quiet", "--detach", path, commit)
     say(f"{name} is {commit[:12]}")
-    if not (found := [path / each for each in SOURCES if (path / each).is_dir()]):
-        raise Failure(f"{name} is older than the benchmarks in {SOURCES[0]}")
-    return found[0]
+    if not (path / SOURCES).is_dir():
+        raise Failure(f"{name} is older than the benchmarks in {SOURCES}")
+    return path / SOURCES
 
 
 def build(tree: Path, profile: str) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from .. import grpc, neighbours, objects
+from .. import gateway, neighbours, objects
 from ..cluster import Cluster, endpoints
 from ..figures import Figure, Json
 from ..machine import Failure
@@ -17,9 +17,8 @@ from ..process import metrics
 from ..release.plan import EVERYDAY_PODS, NO_HEARTBEATS, PODS, STORED_PODS, SinglePuts
 from ..repeatable import STREAMS
 from ..runner import Runner
-from ..scenarios import DEEP, SHALLOW, VALUE_BYTES
 from ..server import settle
-from ..workloads import Workload
+from ..workloads import DEEP, SHALLOW, VALUE_BYTES, Workload
 from .report import Judged
 
 SYNCS = "etcd_disk_wal_fsync_duration_seconds_count"
@@ -51,7 +50,7 @@ class FullLoad(Updates):
         """The revision, a member's mean number of syncs, and the CPU time of all log cores."""
         syncs = 0 if self.tls else statistics.fmean(metrics(each.address)[SYNCS] for each in cluster.members)
         tasks = [task for each in cluster.members for task in Path(f"/proc/{each.process.pid}/task").iterdir()]
-        return grpc.revision(cluster.address), syncs, sum(map(log_core_seconds, tasks))
+        return gateway.revision(cluster.address), syncs, sum(map(log_core_seconds, tasks))
 
     def measure(self, runner: Runner, cluster: Cluster) -> Json:
         flags = ("--endpoints", endpoints(cluster.members)) if self.tls else ()
@@ -121,9 +120,9 @@ LONE = (
     Puts("lone", "One put at a time at a follower", (P50,), SHALLOW, members=3),
     SinglePuts("lone-single", "One member: one put at a time", (P50,)),
 )
-FLOOD = replace(neighbours.ONE["writes"], shown=(P99, Figure("the flood's writes", "flood.rate", "/s")), family="")
+FLOOD = neighbours.Case("flood", "", (P99, Figure("the flood's writes", "flood.rate", "/s")), neighbours.WRITES)
 RANDOM_FLOOD = replace(FLOOD, flood=replace(FLOOD.flood, flags=("--incompressible",)))
-IMPORT = replace(objects.IMPORT, name="import", title="First start on etcd's data", keys=STORED_PODS)
+IMPORT = replace(objects.IMPORT, name="import", keys=STORED_PODS)
 # Reads come first, while the stores have the same contents.
 SMALL: dict[str, tuple[object, ...]] = {
     "gets, 512 in flight": ("get", *DEEP),
@@ -132,7 +131,7 @@ SMALL: dict[str, tuple[object, ...]] = {
     "puts, 1 in flight": ("put", *SHALLOW),
     "puts, 512 in flight": ("put", *DEEP),
     "half puts, half gets": ("mixed", *DEEP),
-    "heartbeats": ("heartbeats", *DEEP, "--nodes", 10_000),
+    "heartbeats": ("heartbeats", *DEEP, "--keys", 10_000),
     "churn with ten watches": ("churn", *DEEP),
 }
 PER_CALL = (replace(RATE, title="calls"), Figure("CPU per call", "server_cpu_us", "µs"))

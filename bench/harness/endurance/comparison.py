@@ -3,7 +3,6 @@
 import hashlib
 import json
 
-from .. import grpc
 from ..process import until
 from .deployment import Deployment
 from .journal import Journal, Record
@@ -30,7 +29,7 @@ def restore(deployment: Deployment, revision: int) -> None:
 def read_copy(deployment: Deployment, server: Supervised, revision: int) -> Record:
     def read() -> Record:
         listing = deployment.control([server], "get", "", "--prefix", f"--rev={revision}", "-w", "json")
-        return {**fingerprint(listing), **grpc.hash_kv(server.address, revision)}
+        return {**fingerprint(listing), **deployment.hash_kv(server, revision)}
 
     return until(f"{server.name} lists its keys", read)
 

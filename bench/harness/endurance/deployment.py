@@ -1,10 +1,12 @@
 """Three members with every feature on, a continuous backup, and a standby cluster of one member with its replicator."""
 
+import json
 import os
 from pathlib import Path
 
-from .. import grpc
+from .. import gateway
 from ..certificates import certify, client_tls_flags
+from ..figures import Json
 from ..process import PATIENCE_SECONDS, output_of, until
 from .process import Supervised
 
@@ -95,11 +97,31 @@ class Deployment:
         online = [*self.control_command(servers), "--dial-timeout=20s", "--command-timeout=60s"]
         return output_of(*(online if servers else [str(self.ringctl)]), *arguments, timeout=PATIENCE_SECONDS)
 
+    def ask(self, server: Supervised, *arguments: str) -> Json:
+        """The response to one call. ringctl makes it, because the JSON gateway takes no user from a certificate."""
+        printed = json.loads(self.control([server], *arguments, "-w", "json"))
+        # The `endpoint` commands print a list, with an entry for each endpoint.
+        return dict(printed[0] if arguments[0] == "endpoint" else printed)
+
+    def revision_of(self, server: Supervised) -> int:
+        return int(self.ask(server, "get", "/absent")["header"]["revision"])
+
+    def member_id(self, member: Supervised) -> int:
+        return int(self.ask(member, "endpoint", "status")["Status"]["header"]["member_id"])
+
+    def leads(self, member: Supervised) -> bool:
+        status = self.ask(member, "endpoint", "status")["Status"]
+        return bool(status.get("leader") == status["header"]["member_id"])
+
+    def hash_kv(self, server: Supervised, revision: int) -> Json:
+        found = self.ask(server, "endpoint", "hashkv", f"--rev={revision}")["HashKV"]
+        return {name: found.get(name, 0) for name in ("hash", "compact_revision")}
+
     def certify_apiserver(self) -> list[str]:
         """Makes the load's certificate, and returns its connection flags."""
         certificate, key = certify(self.directory, APISERVER)
         endpoints = ",".join(f"https://{member.address}" for member in self.members)
-        return [f"-endpoints={endpoints}", f"-cacert={os.environ[grpc.CA]}", f"-cert={certificate}", f"-key={key}"]
+        return [f"-endpoints={endpoints}", f"-cacert={os.environ[gateway.CA]}", f"-cert={certificate}", f"-key={key}"]
 
     def await_healthy_members(self) -> None:
         until("the members vote and serve", lambda: all(member.http("/readyz") for member in self.members))
@@ -108,8 +130,8 @@ class Deployment:
     def await_healthy(self) -> None:
         self.await_healthy_members()
         revision = self.revision()
-        until("the standby cluster has caught up", lambda: grpc.revision(self.standby.address) >= revision)
+        until("the standby cluster has caught up", lambda: self.revision_of(self.standby) >= revision)
         until("the backup has caught up", lambda: self.backup.metrics()["ringd_backup_revision"] >= revision)
 
     def revision(self) -> int:
-        return int(until("the cluster serves a read", lambda: grpc.revision(self.members[0].address)))
+        return int(until("the cluster serves a read", lambda: self.revision_of(self.members[0])))

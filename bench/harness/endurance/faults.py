@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from .. import grpc
 from ..machine import Failure
 from ..process import until
 from .deployment import MEMBERS, Deployment
@@ -53,9 +52,9 @@ def arrange_leader(deployment: Deployment, fault: Fault) -> None:
     wanted = victim if fault.on_leader else next(member for member in deployment.members if member is not victim)
 
     def has_role() -> bool:
-        if grpc.leads(victim.address) != fault.on_leader:
-            deployment.control(deployment.members, "move-leader", f"{grpc.status(wanted.address)['id']:x}")
-        return bool(grpc.leads(victim.address) == fault.on_leader)
+        if deployment.leads(victim) != fault.on_leader:
+            deployment.control(deployment.members, "move-leader", f"{deployment.member_id(wanted):x}")
+        return bool(deployment.leads(victim) == fault.on_leader)
 
     if fault.on_leader is not None:
         until(f"{victim.name} has its role", has_role)

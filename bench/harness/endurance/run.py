@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from .. import grpc
 from ..certificates import mutual_tls
 from ..machine import Failure
 from ..network import isolated_machine, require_namespace
@@ -108,7 +107,7 @@ class Run:
         def is_compacted() -> bool:
             # An attempt that failed may have taken effect.
             if member.metrics()["etcd_debugging_mvcc_compact_revision"] < revision:
-                grpc.compact(member.address, revision, SAMPLE_SECONDS)
+                self.deployment.control([member], "compaction", "--physical", str(revision))
             return True
 
         until("a compaction succeeds", is_compacted)

@@ -23,7 +23,7 @@ import traceback
 import uuid
 from pathlib import Path
 
-from .. import grpc, machine
+from .. import gateway, machine
 from ..figures import Json
 from ..machine import Failure
 from . import counters, probe
@@ -147,11 +147,11 @@ class Agent:
     def status(self, address: str, environment: dict[str, str]) -> Json:
         """Asks a member from here, because the machine that runs the benchmark may reach nothing but SSH."""
         os.environ.update(environment)
-        return dict(grpc.status(address))
+        return dict(gateway.status(address))
 
     def count(self, address: str, prefix: str, environment: dict[str, str]) -> Json:
         os.environ.update(environment)
-        return dict(grpc.count(address, prefix.encode()))
+        return dict(gateway.count(address, prefix.encode()))
 
     def start_sampling(self, interval: float) -> None:
         if self._sampler:

@@ -119,7 +119,8 @@ def try_servers(runner: HostsRunner) -> None:
             runner.programs[name] = runner.programs.pop(ETCD.name)
             runner.results["references"] = [name]
         servers[name] = about
-    if runner.version(runner.results["references"][0]) < (3, 6):
+    version = servers[runner.results["references"][0]]["version"]
+    if tuple(map(int, version.split(".")[:2])) < (3, 6):
         raise Failure("the load generator speaks only TLS 1.3, which needs etcd 3.6 or newer")
 
 

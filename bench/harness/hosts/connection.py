@@ -24,7 +24,7 @@ from .agent import MARKER
 
 HARNESS = Path(__file__).resolve().parent.parent
 # In the order of their imports.
-AGENT_MODULES = ("figures", "machine", "grpc", "hosts.counters", "hosts.probe", "hosts.agent")
+AGENT_MODULES = ("figures", "machine", "gateway", "hosts.counters", "hosts.probe", "hosts.agent")
 BOOTSTRAP = (
     'import sys; sys.version_info >= (3, 9) or sys.exit("python3 is older than 3.9"); exec(sys.stdin.buffer.readline())'
 )

@@ -7,21 +7,21 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from .. import grpc
+from .. import gateway
 from ..certificates import certify
 from ..figures import OURS, Json
 from ..machine import Failure, temporary_directory
 from ..process import until
+from ..progress import Progress
 from ..runner import Runner
-from ..runs import Progress
 from ..server import QUOTA_BYTES, READY_SECONDS
 from . import bottleneck, preflight
 from .connection import Host
 from .layout import Client, Layout, Member
 
 # Relative to the agent's directory, in which all programs run.
-TLS_FILES = {grpc.CA: "ca.pem", grpc.CERT: "bench.pem", grpc.KEY: "bench.key"}
-TLS_ENVIRONMENT = {grpc.TLS: "1", **TLS_FILES}
+TLS_FILES = {gateway.CA: "ca.pem", gateway.CERT: "bench.pem", gateway.KEY: "bench.key"}
+TLS_ENVIRONMENT = {gateway.TLS: "1", **TLS_FILES}
 POLL_SECONDS, MEMBER_POLL_SECONDS = 0.05, 1.0
 # Beside its duration, a load creates its objects and waits for its last responses.
 OVERRUN_SECONDS_MAX = 300
@@ -83,7 +83,7 @@ class HostsRunner(Runner):
             "quota-backend-bytes": QUOTA_BYTES,
         }
         for side in ("", "peer-"):
-            files = {"cert-file": grpc.CERT, "key-file": grpc.KEY, "trusted-ca-file": grpc.CA}
+            files = {"cert-file": gateway.CERT, "key-file": gateway.KEY, "trusted-ca-file": gateway.CA}
             flags |= {side + flag: TLS_FILES[variable] for flag, variable in files.items()}
             flags[f"{side}client-cert-auth"] = "true"
         if name == OURS:
@@ -126,7 +126,7 @@ class Deployment:
     def status(self, member: Member) -> Json:
         return dict(self.layout.clients[0].host.call("status", member.endpoint, TLS_ENVIRONMENT))
 
-    def count(self, member: Member, prefix: bytes = grpc.KEYS) -> Json:
+    def count(self, member: Member, prefix: bytes = gateway.KEYS) -> Json:
         return dict(self.layout.clients[0].host.call("count", member.endpoint, prefix.decode(), TLS_ENVIRONMENT))
 
     def await_ready(self) -> None:

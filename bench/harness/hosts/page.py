@@ -1,4 +1,4 @@
-"""The report, from the parts of the comparison's. Pure functions of results.json."""
+"""The report. Pure functions of results.json."""
 
 import math
 import statistics

@@ -12,8 +12,8 @@ from ..figures import OURS, Figure, Json
 from ..machine import NotAvailable, say
 from ..object_runs import PODS, QUICK_FLAGS
 from ..objects import CANCELLED, HEARTBEAT_P99, INCOMPRESSIBLE
+from ..progress import clock
 from ..runner import Runner
-from ..runs import clock
 from ..workloads import Group, Workload
 from . import bottleneck
 from .deployment import Deployment, Generator, HostsRunner
@@ -65,8 +65,8 @@ class Load(Workload[Deployment]):
     def planned_seconds(self, runner: Runner) -> float:
         return SETUP_SECONDS + self.warm_up(runner) + runner.settings.seconds
 
-    def probe(self, runner: Runner) -> Json:
-        return {"title": self.title, "cores": self.cores}
+    def conditions(self, runner: Runner) -> Json:
+        return super().conditions(runner) | {"title": self.title, "cores": self.cores}
 
     def setup(self, runner: Runner, name: str) -> AbstractContextManager[Deployment]:
         return on_hosts(runner).deploy(name, self.cores)
@@ -234,7 +234,7 @@ def run(runner: HostsRunner, only: tuple[str, ...]) -> None:
         steps.append((group, replace(runner, settings=replace(once, only=only))))
     runner.progress.began = time.monotonic()
     for group, each in steps:
-        for load in group.selected(each.settings.only, each.settings.form):
+        for load in group.selected(each.settings.only):
             assert isinstance(load, Load)
             runs = each.settings.rounds * len(load.servers or runner.programs)
             runner.progress.plan(runs * load.planned_seconds(each))

@@ -20,28 +20,37 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from .. import grpc, options
+from .. import gateway, options
 from ..cluster import NAMES, Cluster, endpoints
 from ..figures import OURS, Json, digits, markdown_table
 from ..machine import WORK, Failure, memory_bytes, say
+from ..object_runs import PODS
 from ..options import Option
 from ..repeatable import with_steal
 from ..runner import Runner, Settings
 from ..server import RESTART_SECONDS, settle
-from .command import node_count
-from .parts import HISTORY_BYTES_PER_NODE
-from .search import is_sustained, p99_us
-from .store import DISK_MARGIN_BYTES, GIB, OVERRUN_SECONDS_MAX, PODS_PREFIX, QUOTA_BYTES, STORE_BYTES_PER_POD
+from .search import is_sustained, node_count, p99_us
 
+GIB = 2**30
 CORES = 2
 RESTART_SECONDS_MAX = 10
 COMPACT_SECONDS, SETTLE_SECONDS, PROGRESS_SECONDS = 120, 60, 30
+# How much longer than its measurement a load may take, which includes filling the store.
+OVERRUN_SECONDS_MAX = 3600
+# Above any store here, so that the disk is the only limit.
+QUOTA_BYTES = 128 * GIB
+DISK_MARGIN_BYTES = 2 * GIB
+# An upper estimate of a pod's share of ringd's page file, with that of the Nodes and Leases.
+STORE_BYTES_PER_POD = 4_000
+# The uncompacted history of two compaction intervals in the page file.
+HISTORY_BYTES_PER_NODE = 32_000
 # The WAL and the reserve for a full disk.
 MEMBER_BYTES = GIB
 # The load generator keeps the shared part of each Deployment's pods.
 LOADER_BYTES_PER_POD = 400
 # Of load before the leader hands over.
 LEAD_SECONDS = 3
+TOO_LATE = "the load ended first"
 
 OPTIONS = (
     *options.BINARIES,
@@ -147,7 +156,7 @@ class Scenario:
         def report(is_over: threading.Event) -> None:
             while not is_over.wait(PROGRESS_SECONDS):
                 try:
-                    say(f"fill: {digits(grpc.revision(self.cluster.address))} of {digits(objects)} objects")
+                    say(f"fill: {digits(gateway.revision(self.cluster.address))} of {digits(objects)} objects")
                 except Failure as failure:
                     say(f"fill: {failure}")
 
@@ -171,19 +180,19 @@ class Scenario:
         self.cluster.look_who_leads()
         old, new = self.cluster.leader, self.cluster.follower
         # The load first lists the store's keys, so its start shows only in the revision.
-        revision = grpc.revision(old.address) + LEAD_SECONDS * self.arguments.nodes // 10
-        outcome: Json = {"transfer_error": "the load ended first"}
+        revision = gateway.revision(old.address) + LEAD_SECONDS * self.arguments.nodes // 10
+        outcome: Json = {"transfer_error": TOO_LATE}
 
         def transfer(is_over: threading.Event) -> None:
             try:
-                request = grpc.message(f1=grpc.status(new.address)["id"])
-                while grpc.revision(old.address) <= revision:
+                target = gateway.status(new.address)["id"]
+                while gateway.revision(old.address) <= revision:
                     if is_over.wait(0.2):
                         return
                 began = time.monotonic()
-                grpc.call(old.address, "etcdserverpb.Maintenance/MoveLeader", request)
+                gateway.call(old.address, "maintenance/transfer-leadership", targetID=str(target))
                 seconds = time.monotonic() - began
-                if not grpc.leads(new.address):
+                if not gateway.leads(new.address):
                     raise Failure(f"{new.name} does not lead")
                 if not is_over.is_set():
                     outcome["transfer_seconds"] = seconds
@@ -197,16 +206,26 @@ class Scenario:
     def restart(self) -> Json:
         self.cluster.look_who_leads()
         member = self.cluster.follower
-        run: Json = {"pods_before": grpc.count(member.address, PODS_PREFIX)["keys"]}
+        run: Json = {"pods_before": gateway.count(member.address, PODS)["keys"]}
         began = time.monotonic()
         member.stop()
         run["stop_seconds"] = time.monotonic() - began
         member.start()
         run["start_seconds"] = member.await_ready(RESTART_SECONDS)
-        return run | {"pods": grpc.count(member.address, PODS_PREFIX)["keys"]}
+        return run | {"pods": gateway.count(member.address, PODS)["keys"]}
 
 
 JUDGES = {"steady": judge_steady, "relist": judge_relist, "leader": judge_leader, "restart": judge_restart}
+
+
+def has_worked(results: Json) -> bool:
+    """The verdict of a smoke test, which does not depend on the machine's speed."""
+    return (
+        all(part in results for part in JUDGES)
+        and not any(failed_calls(results[part]) for part in ("steady", "relist", "leader"))
+        and results["leader"]["transfer_error"] == TOO_LATE
+        and results["restart"]["pods"] == results["restart"]["pods_before"]
+    )
 
 
 def run_parts(runner: Runner, scenario: Scenario) -> dict[str, tuple[bool, str]]:
@@ -246,4 +265,6 @@ def run(arguments: argparse.Namespace) -> int:
     size = f"{digits(arguments.nodes)} nodes, {digits(arguments.nodes * arguments.pods_per_node)} pods"
     rows = [[part, "passed" if has_passed else "**failed**", text] for part, (has_passed, text) in verdicts.items()]
     print(f"{runner.machine_line()}\n\n{markdown_table([size, 'verdict', 'figures'], rows)}")
+    if arguments.quick:
+        return int(not has_worked(runner.results))
     return int(not all(has_passed for has_passed, _ in verdicts.values()))

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from .. import options, repeatable
 from ..figures import OURS, Json
-from ..large_cluster.command import node_counts
+from ..large_cluster.search import node_count
 from ..machine import Failure, results_folder
 from ..options import Option
 from ..programs import built, tool
@@ -36,7 +36,7 @@ QUICK_NODES, QUICK_SECONDS = (60, 60), 1.0
 
 
 def size_pair(text: str) -> tuple[int, int]:
-    ours, theirs = node_counts(text)
+    ours, theirs = map(node_count, text.split(","))
     return ours, theirs
 
 
@@ -101,7 +101,7 @@ def open_run(arguments: argparse.Namespace) -> Runner:
     machine = runner.results["machine"]
     if earlier and any(machine[fact] != earlier["machine"][fact] for fact in ("cpu", "cores", "network")):
         raise Failure("the run began on another machine or network")
-    runner.add_references([arguments.etcd])
+    runner.add_reference(arguments.etcd)
     version = re.search(r"ringd-\S+", subprocess.check_output([arguments.ringd, "--version"], text=True))
     results = earlier or {
         "format": publish.FORMAT,

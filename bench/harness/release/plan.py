@@ -6,16 +6,14 @@ from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import Any
 
-from .. import apiserver, grpc, neighbours, objects
+from .. import apiserver, neighbours, objects
 from ..cluster import Cluster, endpoints
 from ..figures import Json
 from ..leader_faults import Client, Fault, freeze, kill_and_restart, restart_all
 from ..object_runs import Updates
 from ..runner import Runner
-from ..runs import verify
-from ..scenarios import SHALLOW, VALUE_BYTES
 from ..server import Server
-from ..workloads import Workload
+from ..workloads import SHALLOW, VALUE_BYTES, Workload
 from .saturation import with_server_busy
 
 PODS, EVERYDAY_PODS, FLOOD_PODS, STORED_PODS = 5_000, 2_000, 2_000, 40_000
@@ -74,11 +72,8 @@ class SinglePuts(Workload[Server]):
         return runner.server(name)
 
     def measure(self, runner: Runner, server: Server) -> Json:
-        before = grpc.revision(server.address)
-        run = server.load("put", *SHALLOW, "--value-bytes", VALUE_BYTES, "--seconds", runner.settings.seconds)
-        holds, description = verify(run, grpc.revision(server.address) - before)
-        runner.verify(description, holds)
-        return run
+        # The generator itself fails unless the revision has risen by exactly its acknowledged writes.
+        return server.load("put", *SHALLOW, "--value-bytes", VALUE_BYTES, "--seconds", runner.settings.seconds)
 
 
 class Reads(apiserver.Reads):
@@ -103,7 +98,7 @@ class Paced(Updates):
 
 
 def reads(members: int, load: str) -> Short:
-    case = partial(Reads, title="", shown=(), at_follower=False, family="reads", members=members, tls=True)
+    case = partial(Reads, title="", shown=(), family="reads", members=members, tls=True)
     return Short("reads", 125, {name: case(name, case=name) for name in ("get", "many")}, load=load, is_headline=True)
 
 
@@ -121,8 +116,8 @@ def clients(fault: Fault) -> dict[str, Client]:
 
 
 FLOODS = {
-    "none": QuietClient("alone", "", (), neighbours.NO_FLOOD, may_die=False, family=neighbours.ONE["writes"].family),
-    "writes": replace(neighbours.ONE["writes"], may_die=False),
+    "none": QuietClient("alone", "", (), neighbours.NO_FLOOD, may_die=False, family="flood"),
+    "writes": neighbours.Case("writes", "", (), neighbours.WRITES, may_die=False, family="flood"),
 }
 NO_HEARTBEATS = ("--heartbeat-rate", 0)
 MIXED = replace(objects.CLUSTER, name="mixed", flags=("--gets-per-update", 1))

@@ -4,7 +4,7 @@ import json
 import pathlib
 
 from ..figures import Json
-from ..machine import ROOT, TARGET, Failure
+from ..machine import ROOT, Failure
 from ..network import ISOLATED
 from ..regions import replaced
 from . import plan, report
@@ -48,14 +48,3 @@ def write(results: Json, root: pathlib.Path = ROOT) -> str:
     for name, text in texts.items():
         (root / name).write_text(text)
     return f"wrote the run of {results['machine']['time']} into {', '.join(texts)}"
-
-
-def update_perf(own: pathlib.Path, root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> str:
-    """The `--update-perf` of the other benchmarks, whose figures PERF.md does not show: publishes the newest release
-    run. Having none is an error only if their `own` folder has no tables either."""
-    stored = map(read, (target / FOLDER).glob("*/results.json"))
-    if complete := [results for results in stored if is_complete(results) and not refusal(results)]:
-        return write(max(complete, key=lambda results: results["machine"]["time"]), root)
-    if not any(own.rglob("tables.md")):
-        raise Failure(f"{target / FOLDER} has no complete run to publish; run `scripts/bench release` first")
-    return f"PERF.md is unchanged, as it needs a complete run of `scripts/bench release`; the tables are in {own}"

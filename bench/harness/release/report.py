@@ -234,7 +234,7 @@ def large_table(results: Json, step: plan.Large) -> str:
 def machine_list(results: Json) -> str:
     machine = results["machine"]
     run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
-    lines = [*tables.hardware_lines(results)[:2], run]
+    lines = [*tables.hardware_lines(results), run]
     for step, found in results.get("probes", {}).items():
         chosen = ", ".join(f"{name} {CONNECTIONS * each['streams']}" for name, each in found.items())
         lines.append(f"requests in flight for {step}, chosen by probes: {chosen}")

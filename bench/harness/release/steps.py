@@ -12,8 +12,8 @@ from ..figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, Json
 from ..large_cluster.search import describe
 from ..machine import Failure, say
 from ..object_runs import Pods
+from ..progress import clock
 from ..runner import Runner, Settings
-from ..runs import clock
 from ..workloads import Round
 from . import ladder
 from .plan import Large, Short

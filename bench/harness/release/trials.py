@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import subprocess
 
 from ..cluster import endpoints
 from ..figures import OURS, Json
@@ -28,9 +27,6 @@ class Trials(contextlib.ExitStack):
         self.is_quick = runner.settings.quick
         self.members: list[Server] = []
         self.nodes = 0
-        usage = subprocess.run([runner.loader, "control-plane", "--help"], capture_output=True, text=True)
-        # With an older load generator, a long run that has missed its p99 continues to its end.
-        self.can_end_early = "--abort-p99" in usage.stdout + usage.stderr
 
     def start(self) -> None:
         self.close()
@@ -66,6 +62,6 @@ class Trials(contextlib.ExitStack):
         flags: list[object] = ["--compact-interval", interval, "--event-ttl", interval]
         flags += ["--warm-up", 0 if self.is_quick else WARM_UP_SECONDS]
         flags += ["--abort-after", LONG_ABORT_SECONDS if is_long else PROBE_ABORT_SECONDS]
-        if is_long and self.can_end_early:
+        if is_long:
             flags += ["--abort-p99", P99_LIMIT_US / 1e6]
         return with_stolen(lambda: self.load(seconds, *flags)) | {"is_long": is_long}

@@ -9,14 +9,10 @@ use ringd_rpc::http::ErrorCode;
 use ringd_rpc::http::frame::{FrameHeader, flag, kind};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// etcd's error when it is overloaded.
 const TOO_MANY: &[u8] = b"etcdserver: too many requests";
-
-/// The auth token sent with all calls of this process.
-pub static TOKEN: OnceLock<String> = OnceLock::new();
 
 #[derive(Clone, Copy)]
 pub struct ClientSettings {
@@ -45,7 +41,7 @@ impl ClientSettings {
     /// For many watches.
     pub const FAN_OUT: Self = Self {
         input_bytes: 1 << 20,
-        detail: Detail::Stamps,
+        detail: Detail::Revisions,
         ..Self::APISERVER
     };
     /// For callers that decode whole responses, on thousands of connections.
@@ -115,9 +111,8 @@ impl<T: Copy> Client<T> {
             settings.connection_window,
         )?;
         wire.handshake(timeout)?;
-        let token = TOKEN.get().map(String::as_str);
         Ok(Client {
-            fields: HeaderEncoder::new(address.to_string(), token, RpcMethod::COUNT, wire.server.table_bytes),
+            fields: HeaderEncoder::new(address.to_string(), RpcMethod::COUNT, wire.server.table_bytes),
             wire,
             settings,
             streams: StreamTable::new(),
@@ -146,7 +141,7 @@ impl<T: Copy> Client<T> {
         self.timeout_field = Some(unindexed_field("grpc-timeout", &format!("{}m", timeout.as_millis())));
     }
 
-    /// Sets the auth token of the next calls, in a process without [`TOKEN`].
+    /// Sets the auth token of the next calls.
     pub fn set_token(&mut self, token: &str) {
         self.token_field = unindexed_field("token", token);
     }

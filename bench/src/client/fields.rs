@@ -1,7 +1,7 @@
 //! A minimal HPACK encoder for request headers (RFC 7541 §6).
 //!
 //! The first call of a method on a connection adds its fields to the server's dynamic table, as real clients do. Later
-//! calls refer to them by index, which takes six bytes, or seven with a token. A server that announces a table smaller
+//! calls refer to them by index, which takes six bytes. A server that announces a table smaller
 //! than the default gets literals every time.
 
 /// The default size of the dynamic table, which easily holds these few fields.
@@ -25,13 +25,12 @@ pub struct HeaderEncoder {
 }
 
 impl HeaderEncoder {
-    /// Creates an encoder for a server whose HPACK table has `table_bytes`. `token` is the auth token, if any.
-    pub fn new(authority: String, token: Option<&str>, paths: usize, table_bytes: u32) -> Self {
-        let mut shared = vec![
+    /// Creates an encoder for a server whose HPACK table has `table_bytes`.
+    pub fn new(authority: String, paths: usize, table_bytes: u32) -> Self {
+        let shared = vec![
             (31, "", "application/grpc".to_string()),
             (0, "te", "trailers".to_string()),
         ];
-        shared.extend(token.map(|token| (0, "token", token.to_string())));
         Self {
             authority,
             shared,
@@ -130,8 +129,8 @@ mod tests {
 
     #[test]
     fn header_blocks_round_trip() {
-        for (table, token) in [(4096, None), (0, None), (4096, Some("abc.1")), (0, Some("abc.1"))] {
-            let mut fields = HeaderEncoder::new("127.0.0.1:2379".into(), token, 3, table);
+        for table in [4096, 0] {
+            let mut fields = HeaderEncoder::new("127.0.0.1:2379".into(), 3, table);
             let mut decoder = Decoder::new(table as usize);
             let mut list = HeaderList::new(4096);
             for which in [1, 1, 0, 1, 2, 0, 2, 1] {
@@ -146,7 +145,6 @@ mod tests {
                 assert_eq!(list.authority(), Some(&b"127.0.0.1:2379"[..]));
                 assert_eq!(list.get("content-type"), Some(&b"application/grpc"[..]));
                 assert_eq!(list.get("te"), Some(&b"trailers"[..]));
-                assert_eq!(list.get("token"), token.map(str::as_bytes));
             }
             let mut block = Vec::new();
             fields.write(&mut block, 2, "/g.H/I");

@@ -13,6 +13,6 @@ mod scan;
 mod streams;
 mod wire;
 
-pub use connection::{Client, ClientSettings, TOKEN};
+pub use connection::{Client, ClientSettings};
 pub use pool::{ConnectionPool, TIMEOUT, stall_error};
-pub use response::{Detail, Event, KeyValueMetadata, RpcMethod, ScannedResponse, key_hash};
+pub use response::{Event, KeyValueMetadata, RpcMethod, ScannedResponse, key_hash};

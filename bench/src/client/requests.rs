@@ -1,12 +1,11 @@
-//! Requests in the shapes that kube-apiserver sends.
+//! Requests in the shapes that kube-apiserver 1.38 sends.
 
 use super::encode::ProtobufEncode;
-use crate::kubernetes::KubernetesVersion;
 
 const COMPARE_TARGET_VERSION: u64 = 0;
 const COMPARE_TARGET_MOD: u64 = 2;
 
-pub fn compare_mod_revision(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
+fn compare_mod_revision(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
     out.message(1, |out| {
         out.number(2, COMPARE_TARGET_MOD);
         out.bytes(3, key);
@@ -28,6 +27,7 @@ pub fn then_put(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
     out.large(2, size, |out| out.large(2, size, |out| put(out, key, value, lease)));
 }
 
+/// A get in a Txn's failure branch.
 pub fn else_get(out: &mut Vec<u8>, key: &[u8]) {
     out.message(3, |out| out.message(1, |out| out.bytes(1, key)));
 }
@@ -41,13 +41,10 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// A Txn that puts the value if the key's `mod_revision` is as expected. Before 1.38 it else gets the key.
-pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8], kubernetes: KubernetesVersion) {
+/// A Txn that puts the value if the key's `mod_revision` is as expected.
+pub fn update(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, value: &[u8]) {
     compare_mod_revision(out, key, mod_revision);
     then_put(out, key, value, 0);
-    if !kubernetes.reads_from_cache() {
-        else_get(out, key);
-    }
 }
 
 /// A Txn that puts the value if the key does not exist. Lease 0 is none.
@@ -56,13 +53,10 @@ pub fn create(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
     then_put(out, key, value, lease);
 }
 
-/// A Txn that deletes the key if its `mod_revision` is as expected. Before 1.38 it else gets the key.
-pub fn delete(out: &mut Vec<u8>, key: &[u8], mod_revision: i64, kubernetes: KubernetesVersion) {
+/// A Txn that deletes the key if its `mod_revision` is as expected.
+pub fn delete(out: &mut Vec<u8>, key: &[u8], mod_revision: i64) {
     compare_mod_revision(out, key, mod_revision);
     out.message(2, |out| out.message(3, |out| out.bytes(1, key)));
-    if !kubernetes.reads_from_cache() {
-        else_get(out, key);
-    }
 }
 
 /// A Txn that puts the value if the key's `version` is as expected, and else gets the key.
@@ -104,10 +98,9 @@ pub fn key_page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64) {
     out.number(8, 1);
 }
 
-/// A watch of all keys with `prefix`, with `progress_notify`, and before 1.38 with `prev_kv`.
-pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64, kubernetes: KubernetesVersion) {
-    let prev_kv = !kubernetes.reads_from_cache();
-    watch_range(out, prefix, &prefix_end(prefix), start_revision, true, prev_kv);
+/// A watch of all keys with `prefix`, with `progress_notify`.
+pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64) {
+    watch_range(out, prefix, &prefix_end(prefix), start_revision, true, false);
 }
 
 /// A watch of a key, or of a range if `end` is not empty. Revision 0 is the next.
@@ -142,7 +135,8 @@ mod tests {
     #[test]
     fn update_is_a_canonical_txn_on_mod_revision() {
         let mut bytes = Vec::new();
-        update(&mut bytes, b"key", 300, &[7; 20_000], KubernetesVersion::V1_37);
+        update(&mut bytes, b"key", 300, &[7; 20_000]);
+        else_get(&mut bytes, b"key");
         let txn = TxnRequest::decode(&bytes[..]).unwrap();
         assert_eq!(txn.encode_to_vec(), bytes);
         assert_eq!(txn.compare[0].target, CompareTarget::Mod as i32);
@@ -150,21 +144,19 @@ mod tests {
         assert!(matches!(&txn.success[0].request, Some(Request::RequestPut(put)) if put.value.len() == 20_000));
         assert!(matches!(&txn.failure[0].request, Some(Request::RequestRange(get)) if get.key[..] == *b"key"));
         bytes.clear();
-        update(&mut bytes, b"key", 300, b"value", KubernetesVersion::V1_38);
+        update(&mut bytes, b"key", 300, b"value");
         assert_eq!(TxnRequest::decode(&bytes[..]).unwrap().failure, []);
     }
 
     #[test]
-    fn only_an_older_watch_asks_for_previous_values() {
-        for (version, prev_kv) in [("1.34", true), ("1.38", false)] {
-            let mut bytes = Vec::new();
-            watch(&mut bytes, b"/pods/", 9, KubernetesVersion::parse(version).unwrap());
-            let request = WatchRequest::decode(&bytes[..]).unwrap();
-            let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
-                panic!("not a create request");
-            };
-            assert!(create.prev_kv == prev_kv && create.progress_notify && create.start_revision == 9);
-            assert_eq!(create.range_end[..], *b"/pods0");
-        }
+    fn watch_asks_for_progress_but_not_for_previous_values() {
+        let mut bytes = Vec::new();
+        watch(&mut bytes, b"/pods/", 9);
+        let request = WatchRequest::decode(&bytes[..]).unwrap();
+        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+            panic!("not a create request");
+        };
+        assert!(!create.prev_kv && create.progress_notify && create.start_revision == 9);
+        assert_eq!(create.range_end[..], *b"/pods0");
     }
 }

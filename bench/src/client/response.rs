@@ -66,8 +66,8 @@ impl RpcMethod {
 pub enum Detail {
     /// No rows and no events.
     Brief,
-    /// Events without their keys and previous values.
-    Stamps,
+    /// Events without their keys.
+    Revisions,
     #[default]
     Full,
     /// Copies of the messages in [`ScannedResponse::copies`], and no fields.
@@ -86,14 +86,7 @@ pub struct KeyValueMetadata {
 pub struct Event {
     pub key_hash: u32,
     pub row: KeyValueMetadata,
-    /// The event's `prev_kv`; all zeros if it has none.
-    pub previous: KeyValueMetadata,
     pub deleted: bool,
-    /// The value's first eight bytes.
-    pub stamp: u64,
-    pub watch: usize,
-    /// Whether the event before it came in the same message.
-    pub continues_message: bool,
 }
 
 /// One key-value returned by a [`RpcMethod::ListKeys`] call.

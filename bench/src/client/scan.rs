@@ -23,7 +23,6 @@ enum Kind {
     Row,
     Event,
     EventRow,
-    PreviousRow,
 }
 
 #[derive(Default)]
@@ -232,7 +231,6 @@ impl ProtobufScanner {
             (Kind::Range, 2) => Kind::Row,
             (Kind::Watch, 11) => Kind::Event,
             (Kind::Event, 2) => Kind::EventRow,
-            (Kind::Event, 3) if self.detail == Detail::Full => Kind::PreviousRow,
             _ => return None,
         })
     }
@@ -263,12 +261,7 @@ impl ProtobufScanner {
                 row: response.row,
             }),
             Kind::Event => {
-                let next = Event {
-                    watch: self.event.watch,
-                    continues_message: true,
-                    ..Event::default()
-                };
-                response.events.push(std::mem::replace(&mut self.event, next));
+                response.events.push(std::mem::take(&mut self.event));
                 self.has_content = true;
             }
             Kind::Watch if !self.has_content => response.progress = response.revision,
@@ -276,7 +269,7 @@ impl ProtobufScanner {
         }
     }
 
-    /// Records a field of `length` bytes. `start` has all of a key, and at least a value's stamp.
+    /// Records a field of `length` bytes. `start` has all of a key.
     #[inline(always)]
     fn set_bytes(&mut self, parent: Kind, field: u64, start: &[u8], length: usize) {
         let Self { response, event, .. } = self;
@@ -289,9 +282,7 @@ impl ProtobufScanner {
             (Kind::EventRow, 1) if self.detail == Detail::Full => event.key_hash = key_hash(start),
             (Kind::EventRow, 5) => {
                 event.row.value_bytes = length as u32;
-                event.stamp = start.first_chunk().map_or(0, |stamp| u64::from_le_bytes(*stamp));
             }
-            (Kind::PreviousRow, 5) => event.previous.value_bytes = length as u32,
             _ => {}
         }
     }
@@ -307,15 +298,12 @@ impl ProtobufScanner {
             (Kind::Brief | Kind::Watch, 3) => response.alive += usize::from(number as i64 > 0),
             (Kind::Range, 3) => response.more = number != 0,
             (Kind::Range, 4) => response.count = number,
-            (Kind::Watch, 2) => event.watch = number as usize,
             (Kind::Watch, 4) => response.cancelled = number != 0,
             (Kind::Event, 1) => event.deleted = number != 0,
             (Kind::Row, 3) => response.row.mod_revision = number as i64,
             (Kind::Row, 4) => response.row.version = number,
             (Kind::EventRow, 3) => event.row.mod_revision = number as i64,
             (Kind::EventRow, 4) => event.row.version = number,
-            (Kind::PreviousRow, 3) => event.previous.mod_revision = number as i64,
-            (Kind::PreviousRow, 4) => event.previous.version = number,
             _ => {}
         }
     }
@@ -384,7 +372,8 @@ mod tests {
 
     #[test]
     fn events_are_found_however_the_stream_is_split() {
-        let ((new, row), (old, previous)) = (pair("a", 300, 200), pair("a", 7, 130));
+        let (new, row) = pair("a", 300, 200);
+        let (old, _) = pair("a", 7, 130);
         let event = |prev_kv| mvccpb::Event {
             kv: Some(new.clone()),
             prev_kv,
@@ -401,20 +390,16 @@ mod tests {
             canceled: true,
             ..Default::default()
         }));
-        let expected = [previous, KeyValueMetadata::default()].map(|previous| Event {
+        let expected = [Event {
             key_hash: key_hash(b"a"),
             row,
-            previous,
             deleted: false,
-            watch: 300,
-            stamp: u64::MAX,
-            continues_message: previous.version == 0,
-        });
+        }; 2];
         let found = scan(RpcMethod::Watch, Detail::Full, &bytes).unwrap();
         assert_eq!(found.events, expected);
         assert_eq!((found.messages, found.alive, found.cancelled), (3, 1, true));
-        let first = scan(RpcMethod::Watch, Detail::Stamps, &bytes).unwrap().events[0];
-        assert_eq!((first.watch, first.row, first.stamp), (300, row, u64::MAX));
+        let first = scan(RpcMethod::Watch, Detail::Revisions, &bytes).unwrap().events[0];
+        assert_eq!(first.row, row);
     }
 
     #[test]

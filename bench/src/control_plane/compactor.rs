@@ -19,8 +19,6 @@ pub struct Compactor {
     due: Nanos,
     step: NextCompactorRequest,
     key: KeyValueMetadata,
-    /// The highest revision that a Compact was sent for.
-    pub revision: i64,
     pub compactions: u64,
 }
 
@@ -31,7 +29,6 @@ impl Compactor {
             due: first,
             step: NextCompactorRequest::Txn,
             key: KeyValueMetadata::default(),
-            revision: 0,
             compactions: 0,
         }
     }
@@ -50,7 +47,6 @@ impl Compactor {
             }
             NextCompactorRequest::Txn => {}
             NextCompactorRequest::Compact(revision) => {
-                self.revision = revision;
                 client.call(RpcMethod::Compact, InFlightCallTag::Compactor, |out| {
                     requests::compact(out, revision)
                 });

@@ -2,10 +2,9 @@
 
 use super::options::Options;
 use super::{APISERVERS, Nanos, SECOND};
-use crate::load::series::histogram;
 use crate::process::resident_bytes;
 use crate::resource::KubeResourceKind;
-use crate::usage::{CpuSample, micros_at, percentiles};
+use crate::usage::{CpuSample, histogram, micros_at, percentiles};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io;
@@ -97,7 +96,7 @@ impl Metrics {
             None => self.period.start,
             Some((_, latest)) if latest.at >= instant(self.period.end) && !self.series.is_empty() => return Ok(()),
             Some(_) => {
-                let offset = (self.series.len() + 1) as f64 * options.sample_interval * SECOND;
+                let offset = (self.series.len() + 1) as f64 * SECOND;
                 self.period.end.min(self.period.start + offset as Nanos)
             }
         };
@@ -143,7 +142,7 @@ impl Metrics {
             .samples
             .map_or_else(|| json!({}), |(first, last)| last.since(&first).busy());
         let mut all_events = LatencyStats::new();
-        for &resource in options.resources() {
+        for resource in KubeResourceKind::ALL {
             let events = &self.event_delays[resource as usize];
             all_events
                 .latency_ns
@@ -155,9 +154,7 @@ impl Metrics {
             report[resource.name()]["event_delay"] = events.report(seconds);
         }
         report["event_delay"] = all_events.report(seconds);
-        if !options.heartbeats_only {
-            report["gets"] = self.gets.report(seconds);
-        }
+        report["gets"] = self.gets.report(seconds);
         let calls: u64 = self
             .writes
             .iter()
@@ -180,7 +177,7 @@ fn directory_bytes(path: &Path) -> u64 {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-        // The page file has two names.
+        // A file with several names counts once.
         Ok(metadata) => metadata.blocks() * 512 / metadata.nlink().max(1),
         Err(_) => 0,
     });

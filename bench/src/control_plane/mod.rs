@@ -5,7 +5,6 @@
 
 mod compactor;
 mod event_leases;
-mod faulty;
 mod metrics;
 mod options;
 mod run;
@@ -70,9 +69,6 @@ fn summary(report: &Value) -> String {
         text += &format!("{:34}{} keys in {seconds:.1} s\n", "relist", report["relist"]["keys"]);
     }
     text += &crate::usage::counters_summary(report);
-    for (name, client) in report["faulty"].as_object().into_iter().flatten() {
-        text += &format!("{name:34}{client}\n");
-    }
     if let Some(reason) = report["aborted"].as_str() {
         text += &format!("{:34}{reason}\n", "aborted");
     }

@@ -1,7 +1,6 @@
 //! The command line of the `control-plane` scenario.
 
 use crate::flags::{ADDRESS, or_zero, seconds, within};
-use crate::kubernetes::KubernetesVersion;
 use crate::process::ServerProcessIds;
 use crate::resource::KubeResourceKind;
 use std::net::SocketAddr;
@@ -31,42 +30,22 @@ pub struct Options {
     /// Enlarges the store and the lists, but not the rate of requests
     #[arg(long, default_value = "4", value_parser = within(1..=1000_u64))]
     pub pods_per_node: u64,
-    /// Reads only probe the revision; with 1.37 they get the object, watches have prev_kv, and each Txn has a get in
-    /// its failure branch
-    #[arg(long, default_value = "1.38", value_parser = KubernetesVersion::parse)]
-    pub kubernetes: KubernetesVersion,
-    /// Only the Leases and their watches
-    #[arg(long)]
-    pub heartbeats_only: bool,
     /// After the warm-up, all apiservers drop their watches, list everything and watch again; the measurement lasts at
     /// least until their watches have caught up
     #[arg(long)]
     pub relist: bool,
-    /// Adds clients that list everything every second, never read their watches, write at the request size limit, and
-    /// reconnect in a loop
-    #[arg(long)]
-    pub faulty: bool,
     /// Seconds of load before the measurement
     #[arg(long, default_value = "5", value_parser = seconds(0.0..=1e6))]
     pub warm_up: f64,
     /// Measured; 0 only creates the objects
     #[arg(long, default_value = "30", value_parser = or_zero(seconds(0.1..=1e6)))]
     pub seconds: f64,
-    /// Seconds between the points of the time series
-    #[arg(long, default_value = "1", value_parser = seconds(0.1..=1e6))]
-    pub sample_interval: f64,
     /// Seconds between compactions, each to the revision of the previous one; 0 for none
     #[arg(long, default_value = "120", value_parser = or_zero(seconds(0.1..=1e6)))]
     pub compact_interval: f64,
-    /// Events created per pod write
-    #[arg(long, default_value = "1", value_parser = within(0.0..=100.0))]
-    pub events_per_write: f64,
     /// Seconds until an Event expires
     #[arg(long, default_value = "120", value_parser = seconds(0.1..=1e6))]
     pub event_ttl: f64,
-    /// Keys in a page of a list
-    #[arg(long, default_value = "10000", value_parser = within(1..=u64::MAX))]
-    pub limit: u64,
     /// Ends the run early when a request is this many seconds late
     #[arg(long, default_value = "30", value_parser = seconds(0.1..=1e6))]
     pub abort_after: f64,
@@ -74,33 +53,16 @@ pub struct Options {
     /// seconds; 0 for never
     #[arg(long, default_value = "0", value_parser = seconds(0.0..=1e6))]
     pub abort_p99: f64,
-    /// The server's limit, for --faulty
-    #[arg(long, default_value = "1572864", value_parser = within(4096..=1_usize << 30))]
-    pub max_request_bytes: usize,
-    /// Random bytes in every version, as with encryption at rest
-    #[arg(long)]
-    pub incompressible: bool,
     /// Of keys and values; a store can be reused only with the seed that loaded it
     #[arg(long, default_value = "1")]
     pub seed: u64,
 }
 
 impl Options {
-    /// The resources that are written and watched: a prefix of [`KubeResourceKind::ALL`].
-    pub fn resources(&self) -> &'static [KubeResourceKind] {
-        if self.heartbeats_only {
-            &KubeResourceKind::ALL[..1]
-        } else {
-            &KubeResourceKind::ALL
-        }
-    }
-
     /// The objects of a resource that exist throughout a run.
     pub fn objects(&self, resource: KubeResourceKind) -> u64 {
         match resource {
-            KubeResourceKind::Leases => self.nodes,
-            _ if self.heartbeats_only => 0,
-            KubeResourceKind::Nodes => self.nodes,
+            KubeResourceKind::Leases | KubeResourceKind::Nodes => self.nodes,
             KubeResourceKind::Pods => self.nodes * self.pods_per_node,
             KubeResourceKind::Events => 0,
         }
@@ -110,10 +72,8 @@ impl Options {
     pub fn write_rate(&self, resource: KubeResourceKind) -> f64 {
         let per_node = match resource {
             KubeResourceKind::Leases => 1.0 / 10.0,
-            _ if self.heartbeats_only => 0.0,
             KubeResourceKind::Nodes => 1.0 / 300.0,
-            KubeResourceKind::Pods => 1.0 / 100.0,
-            KubeResourceKind::Events => self.events_per_write / 100.0,
+            KubeResourceKind::Pods | KubeResourceKind::Events => 1.0 / 100.0,
         };
         self.nodes as f64 * per_node
     }
@@ -122,7 +82,6 @@ impl Options {
     /// share goes to the pods.
     pub fn get_rate(&self, resource: KubeResourceKind) -> f64 {
         match resource {
-            _ if self.heartbeats_only => 0.0,
             KubeResourceKind::Leases | KubeResourceKind::Nodes => self.write_rate(resource) / 3.0,
             KubeResourceKind::Pods => (self.write_rate(resource) + self.write_rate(KubeResourceKind::Events)) / 3.0,
             KubeResourceKind::Events => 0.0,
@@ -140,8 +99,9 @@ mod tests {
 
     #[test]
     fn switches_take_an_optional_value() {
-        let options = parse("--relist --faulty 0 --nodes 9 --heartbeats-only").unwrap();
-        assert!(options.relist && !options.faulty && options.heartbeats_only && options.nodes == 9);
+        let options = parse("--relist --nodes 9").unwrap();
+        assert!(options.relist && options.nodes == 9);
+        assert!(!parse("--relist 0").unwrap().relist);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The event loop of a run: warm-up, measurement, and the wait for the remaining responses and events.
 
 use super::compactor::Compactor;
-use super::faulty::FaultyClients;
 use super::metrics::{LatencyStats, Metrics};
 use super::options::Options;
 use super::store::{self, PreloadedKubeObjects};
@@ -58,44 +57,39 @@ struct ControlPlane<'a> {
 
 pub fn run(options: &Options) -> io::Result<Value> {
     let pods = options.objects(KubeResourceKind::Pods);
-    let generator = KubeObjectGenerator::new(options.seed, pods, POD_BYTES, options.incompressible);
+    let generator = KubeObjectGenerator::new(options.seed, pods, POD_BYTES, false);
     let mut store = store::prepare(options, &generator)?;
     let load = store.report.take();
     if options.seconds == 0.0 {
         return Ok(json!({"load": load}));
     }
     // The last connection is the compactor's.
-    let mut pool = ConnectionPool::connect(&options.endpoints, options.resources().len() * APISERVERS + 1)?;
+    let mut pool = ConnectionPool::connect(&options.endpoints, KubeResourceKind::ALL.len() * APISERVERS + 1)?;
     pool.reads_per_turn = READS_PER_TURN;
     pool.clients.iter_mut().for_each(|client| client.reports_errors = true);
     let mut plane = ControlPlane::new(options, &generator, store);
     while plane.now() < plane.metrics.period.start && plane.aborted.is_none() {
         plane.step(&mut pool)?;
     }
-    let faulty = options.faulty.then(|| FaultyClients::start(options));
     if options.relist && plane.aborted.is_none() {
         plane.restart_apiservers();
     }
     while plane.now() < plane.metrics.period.end {
         plane.step(&mut pool)?;
     }
-    faulty.iter().for_each(FaultyClients::stop);
     plane.drain(&mut pool)?;
     drop(pool);
     let mut report = plane.report()?;
     report["load"] = load;
-    if let Some(faulty) = faulty {
-        report["faulty"] = faulty.join()?;
-    }
     Ok(report)
 }
 
 impl<'a> ControlPlane<'a> {
     fn new(options: &'a Options, generator: &'a KubeObjectGenerator, store: PreloadedKubeObjects) -> Self {
         let (start, revision) = (nanos(options.warm_up), store.revision);
-        let caches = options.resources().iter().flat_map(|&resource| {
-            (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, options, revision))
-        });
+        let caches = KubeResourceKind::ALL
+            .iter()
+            .flat_map(|&resource| (0..APISERVERS).map(move |apiserver| WatchCache::new(resource, apiserver, revision)));
         ControlPlane {
             options,
             traffic: KubeTrafficModel::new(options, generator, store.objects, revision),
@@ -133,18 +127,15 @@ impl<'a> ControlPlane<'a> {
             },
         );
         self.caches.iter_mut().for_each(|cache| cache.send(clients, now));
-        if self.options.write_rate(KubeResourceKind::Events) > 0.0 {
-            for (apiserver, lease) in self.traffic.event_leases.iter_mut().enumerate() {
-                lease.send(
-                    &mut clients[KubeResourceKind::Events.connection(apiserver)],
-                    apiserver,
-                    now,
-                );
-            }
+        for (apiserver, lease) in self.traffic.event_leases.iter_mut().enumerate() {
+            lease.send(
+                &mut clients[KubeResourceKind::Events.connection(apiserver)],
+                apiserver,
+                now,
+            );
         }
         if now < self.metrics.period.end {
             self.compactor.send(&mut clients[self.caches.len()], now);
-            self.audit.compacted = self.compactor.revision;
         }
         let is_listing = self.caches.iter().any(WatchCache::is_listing);
         let wake = self
@@ -167,13 +158,8 @@ impl<'a> ControlPlane<'a> {
         let error = match call {
             InFlightCallTag::Write(write) => {
                 if self.traffic.complete_write(write, response)? {
-                    let mut change = write.change;
-                    if self.options.kubernetes.reads_from_cache() {
-                        // The events have no `prev_kv` that would show it.
-                        change.previous_revision = 0;
-                    }
                     self.audit
-                        .acknowledged(response.revision, change, WriteTimes::on_time(write.due, now))?;
+                        .acknowledged(response.revision, write.change, WriteTimes::on_time(write.due, now))?;
                     self.metrics.record_write(write.change.resource, write.due, now);
                     if let (Some(relist), KubeResourceKind::Leases) = (&mut self.relist, write.change.resource) {
                         relist.heartbeats.record(&relist.period, write.due, now);

@@ -7,7 +7,6 @@ use super::store::KubeObjectVersion;
 use super::{APISERVERS, InFlightCallTag, Nanos, SECOND};
 use crate::audit::KeyChangeSummary;
 use crate::client::{Client, RpcMethod, ScannedResponse, key_hash, requests};
-use crate::kubernetes::KubernetesVersion;
 use crate::noise::SeededRng;
 use crate::objects::generator::KubeObjectGenerator;
 use crate::resource::{KubeObjectBuffer, KubeResourceKind};
@@ -37,6 +36,8 @@ pub struct ScheduledWrite {
     pub change: KeyChangeSummary,
     pub due: Nanos,
     kind: WriteKind,
+    /// The object's `mod_revision` before the write; 0 for a creation.
+    previous_revision: i64,
     /// The object's position; see [`object_at`].
     object: u32,
     /// The write's position in its resource's schedule.
@@ -47,8 +48,7 @@ pub struct ScheduledWrite {
 pub struct ScheduledGet {
     pub due: Nanos,
     resource: KubeResourceKind,
-    object: u32,
-    /// The object's last acknowledged revision when the get was sent.
+    /// A random object's last acknowledged revision when the get was sent.
     known_revision: i64,
 }
 
@@ -86,7 +86,6 @@ fn object_at(resource: KubeResourceKind, position: u32, count: usize) -> u64 {
 }
 
 pub struct KubeTrafficModel<'a> {
-    kubernetes: KubernetesVersion,
     generator: &'a KubeObjectGenerator,
     /// The Kubernetes objects' states, in the order of [`object_at`]. This array and the request schedules are indexed
     /// by [`KubeResourceKind`].
@@ -116,7 +115,6 @@ impl<'a> KubeTrafficModel<'a> {
         revision: i64,
     ) -> Self {
         KubeTrafficModel {
-            kubernetes: options.kubernetes,
             generator,
             objects: KubeResourceKind::ALL.map(|resource| {
                 let states = &objects[resource as usize];
@@ -197,7 +195,6 @@ impl<'a> KubeTrafficModel<'a> {
         let get = ScheduledGet {
             due: self.gets[resource as usize].due(),
             resource,
-            object: object as u32,
             known_revision: states[object].mod_revision,
         };
         self.send_get(clients, get);
@@ -238,9 +235,9 @@ impl<'a> KubeTrafficModel<'a> {
                 resource,
                 key_hash: 0,
                 value_bytes: 0,
-                details: None,
-                previous_revision,
+                version: None,
             },
+            previous_revision,
             due: schedule.due(),
             kind,
             object: object as u32,
@@ -259,7 +256,7 @@ impl<'a> KubeTrafficModel<'a> {
         };
         let object = self.object(resource, write.object);
         self.buffer.set(self.generator, resource, object, version);
-        let (KubeObjectBuffer { key, value }, revision) = (&self.buffer, write.change.previous_revision);
+        let (KubeObjectBuffer { key, value }, revision) = (&self.buffer, write.previous_revision);
         write.change.key_hash = key_hash(key);
         write.change.value_bytes = if write.kind == WriteKind::Delete {
             0
@@ -270,32 +267,23 @@ impl<'a> KubeTrafficModel<'a> {
             .kind
         {
             WriteKind::Put if revision == 0 => requests::create(out, key, value, lease),
-            WriteKind::Put => requests::update(out, key, revision, value, self.kubernetes),
-            WriteKind::Conflict => requests::update(out, key, revision - 1, value, self.kubernetes),
-            WriteKind::Delete => requests::delete(out, key, revision, self.kubernetes),
+            WriteKind::Put => requests::update(out, key, revision, value),
+            WriteKind::Conflict => requests::update(out, key, revision - 1, value),
+            WriteKind::Delete => requests::delete(out, key, revision),
         });
     }
 
     fn send_get(&mut self, clients: &mut [Client<InFlightCallTag>], get: ScheduledGet) {
-        let object = self.object(get.resource, get.object);
-        self.buffer.set_key(self.generator, get.resource, object, 0);
         let client = &mut clients[get.resource.connection(self.gets[get.resource as usize].apiserver())];
         client.call(RpcMethod::Range, InFlightCallTag::Get(get), |out| {
-            match self.kubernetes.reads_from_cache() {
-                true => requests::probe(out, get.resource.prefix()),
-                false => requests::get(out, &self.buffer.key),
-            }
+            requests::probe(out, get.resource.prefix())
         });
     }
 
     /// Handles the response to a write, and returns whether the write took effect. An error that is not retried stays
     /// in `response` for the caller.
     pub fn complete_write(&mut self, mut write: ScheduledWrite, response: &mut ScannedResponse) -> io::Result<bool> {
-        let KeyChangeSummary {
-            resource,
-            previous_revision,
-            ..
-        } = write.change;
+        let resource = write.change.resource;
         // Also retry on a missing lease: a Kubernetes Event's lease can expire while the server is stalled.
         if response.refused
             || response
@@ -307,11 +295,7 @@ impl<'a> KubeTrafficModel<'a> {
             self.retries.push(InFlightCallTag::Write(write));
             return Ok(false);
         }
-        let is_current = match self.kubernetes.reads_from_cache() {
-            true => response.error.is_none(),
-            false => response.row.mod_revision == previous_revision,
-        };
-        if write.kind == WriteKind::Conflict && !response.succeeded && is_current {
+        if write.kind == WriteKind::Conflict && !response.succeeded && response.error.is_none() {
             self.conflicts += 1;
             write.kind = WriteKind::Put;
             self.retries.push(InFlightCallTag::Write(write));
@@ -322,10 +306,10 @@ impl<'a> KubeTrafficModel<'a> {
             return Ok(false);
         }
         if !response.succeeded || write.kind == WriteKind::Conflict {
-            let (object, found) = (self.object(resource, write.object), response.row.mod_revision);
+            let object = self.object(resource, write.object);
             return Err(io::Error::other(format!(
-                "object {object} of {resource:?} has revision {found} instead of {previous_revision}: is another \
-                 client writing these keys?"
+                "object {object} of {resource:?} does not have revision {}: is another client writing these keys?",
+                write.previous_revision
             )));
         }
         if let Some(state) = self.objects[resource as usize].get_mut(write.object as usize) {
@@ -347,22 +331,10 @@ impl<'a> KubeTrafficModel<'a> {
             return Ok(false);
         }
         self.outstanding -= 1;
-        let ScheduledGet {
-            resource,
-            object,
-            known_revision,
-            ..
-        } = get;
-        let state = self.objects[resource as usize][object as usize];
-        let found = match self.kubernetes.reads_from_cache() {
-            true => response.revision,
-            false => response.row.mod_revision,
-        };
-        let may_be_deleted = resource == KubeResourceKind::Pods && (state.busy || state.mod_revision != known_revision);
-        if response.error.is_none() && found < known_revision && !(found == 0 && may_be_deleted) {
-            let object = self.object(resource, object);
+        if response.error.is_none() && response.revision < get.known_revision {
             return Err(io::Error::other(format!(
-                "stale read: object {object} of {resource:?} has revision {found} after {known_revision}"
+                "stale read: a probe of {:?} got revision {} after {}",
+                get.resource, response.revision, get.known_revision
             )));
         }
         Ok(response.error.is_none())

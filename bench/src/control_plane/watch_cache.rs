@@ -1,14 +1,13 @@
 //! Simulates one apiserver's watch cache of one resource. After a restart or a canceled watch it does a paginated list,
 //! and then watches again.
 
-use super::options::Options;
 use super::{InFlightCallTag, Nanos};
 use crate::audit::WatchDeliveryVerifier;
 use crate::client::{Client, RpcMethod, ScannedResponse, requests};
-use crate::kubernetes::KubernetesVersion;
 use crate::resource::KubeResourceKind;
 use std::io;
 
+const PAGE_KEYS: u64 = 10_000;
 const PROGRESS_INTERVAL: Nanos = 100_000_000;
 
 /// A list's position. Revision 0 means that no page has arrived.
@@ -42,8 +41,6 @@ pub struct WatchCacheCounters {
 pub struct WatchCache {
     resource: KubeResourceKind,
     apiserver: usize,
-    page_keys: u64,
-    kubernetes: KubernetesVersion,
     state: ListWatchPhase,
     /// The HTTP/2 stream ID of the watch, or of the list request in flight.
     stream: Option<u32>,
@@ -55,12 +52,10 @@ pub struct WatchCache {
 
 impl WatchCache {
     /// Creates a cache that is current at `revision`.
-    pub fn new(resource: KubeResourceKind, apiserver: usize, options: &Options, revision: i64) -> WatchCache {
+    pub fn new(resource: KubeResourceKind, apiserver: usize, revision: i64) -> WatchCache {
         WatchCache {
             resource,
             apiserver,
-            page_keys: options.limit,
-            kubernetes: options.kubernetes,
             state: ListWatchPhase::Watching {
                 listed: revision,
                 newest: revision,
@@ -103,11 +98,11 @@ impl WatchCache {
                 } else {
                     &[&cursor.last_key[..], b"\0"].concat()
                 };
-                let request = |out: &mut Vec<u8>| requests::page(out, prefix, key, self.page_keys, cursor.revision);
+                let request = |out: &mut Vec<u8>| requests::page(out, prefix, key, PAGE_KEYS, cursor.revision);
                 self.stream = Some(client.call(RpcMethod::Range, tag, request));
             }
             (ListWatchPhase::Watching { listed, .. }, None) => {
-                let request = |out: &mut Vec<u8>| requests::watch(out, prefix, listed + 1, self.kubernetes);
+                let request = |out: &mut Vec<u8>| requests::watch(out, prefix, listed + 1);
                 self.stream = Some(client.call(RpcMethod::Watch, tag, request));
                 self.progress_due = now + PROGRESS_INTERVAL;
             }
@@ -163,7 +158,7 @@ impl WatchCache {
         if cursor.revision == 0 {
             (cursor.revision, cursor.remaining) = (page.revision, page.count);
         }
-        let expected = (cursor.remaining.min(self.page_keys), cursor.remaining > self.page_keys);
+        let expected = (cursor.remaining.min(PAGE_KEYS), cursor.remaining > PAGE_KEYS);
         if (page.rows, page.more) != expected || (page.rows > 0 && page.key <= cursor.last_key) {
             let (resource, remaining, rows) = (self.resource, cursor.remaining, page.rows);
             return Err(io::Error::other(format!(

@@ -13,10 +13,6 @@ pub enum Calls {
     Quiet,
     /// Puts without a compare
     Writes,
-    /// Lists a namespace
-    Lists,
-    /// Watches a namespace from revision 1, until it has one event for each object
-    Watches,
 }
 
 /// Calls for the objects of one resource: values of 10 KB, in ten namespaces.
@@ -47,7 +43,7 @@ pub struct Options {
     /// last calls are awaited and counted
     #[arg(long, value_parser = within(0.1..=1e6))]
     pub rate: Option<f64>,
-    /// Seconds after which a call is cancelled; the grpc-timeout of all calls but watches
+    /// Seconds after which a call is cancelled; the grpc-timeout of all calls
     #[arg(long, default_value = "5", value_parser = seconds(0.1..=3600.0))]
     pub deadline: f64,
     /// Seconds before the measurement

@@ -2,7 +2,6 @@
 
 use super::options::{Calls, NAMESPACES, Options};
 use crate::client::{Client, ConnectionPool, RpcMethod, ScannedResponse, requests};
-use crate::kubernetes::KubernetesVersion;
 use crate::objects::generator::KubeObjectGenerator;
 use std::io;
 
@@ -45,42 +44,34 @@ impl<'a> Resource<'a> {
     pub fn send(&mut self, client: &mut Client<u64>, call: u64) -> u32 {
         let (object, is_get) = (self.object(call), self.is_get(call));
         let key = format!("{}ns-{}/{object:08}", self.options.prefix, object % NAMESPACES).into_bytes();
-        let namespace = &key[..key.len() - 8];
-        match self.options.calls {
-            Calls::Lists => client.call(RpcMethod::Range, call, |out| {
-                requests::page(out, namespace, namespace, 0, 0)
-            }),
-            Calls::Watches => client.call(RpcMethod::Watch, call, |out| {
-                requests::watch(out, namespace, 1, KubernetesVersion::V1_38)
-            }),
-            _ if is_get => client.call(RpcMethod::Range, call, |out| requests::get(out, &key)),
-            _ => {
-                self.value.clear();
-                self.generator.value(object, call / self.options.keys, &mut self.value);
-                client.call(RpcMethod::Txn, call, |out| {
-                    match self.mod_revisions.get(object as usize) {
-                        // The failure branch finds the revision again after an update whose outcome is unknown.
-                        Some(&revision) => requests::update(out, &key, revision, &self.value, KubernetesVersion::V1_37),
-                        None => requests::then_put(out, &key, &self.value, 0),
-                    }
-                })
-            }
+        if is_get {
+            return client.call(RpcMethod::Range, call, |out| requests::get(out, &key));
         }
+        self.value.clear();
+        self.generator.value(object, call / self.options.keys, &mut self.value);
+        client.call(RpcMethod::Txn, call, |out| {
+            match self.mod_revisions.get(object as usize) {
+                Some(&revision) => {
+                    requests::update(out, &key, revision, &self.value);
+                    // The failure branch finds the revision again after an update whose outcome is unknown.
+                    requests::else_get(out, &key);
+                }
+                None => requests::then_put(out, &key, &self.value, 0),
+            }
+        })
     }
 
-    /// Takes a response without an error, and returns whether its call is complete. Fails if objects are missing.
-    pub fn receive(&mut self, call: u64, response: &ScannedResponse) -> io::Result<bool> {
-        let (object, in_namespace) = (self.object(call) as usize, self.options.keys / NAMESPACES);
+    /// Takes a response without an error. Fails if objects are missing.
+    pub fn receive(&mut self, call: u64, response: &ScannedResponse) -> io::Result<()> {
+        let object = self.object(call) as usize;
         match self.options.calls {
-            Calls::Watches => return Ok(response.events.len() as u64 >= in_namespace),
-            Calls::Lists if response.rows != in_namespace => return Err(missing_objects()),
             Calls::Quiet if self.is_get(call) && response.rows != 1 => return Err(missing_objects()),
             Calls::Quiet if self.is_get(call) => {}
             Calls::Quiet if response.succeeded => self.mod_revisions[object] = response.revision,
             Calls::Quiet => self.mod_revisions[object] = response.row.mod_revision,
             _ => {}
         }
-        Ok(true)
+        Ok(())
     }
 }
 

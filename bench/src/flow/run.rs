@@ -3,9 +3,8 @@
 use super::options::{Calls, Options};
 use super::resource::Resource;
 use crate::client::{ConnectionPool, ScannedResponse};
-use crate::load::series::histogram;
 use crate::process::cpu_time;
-use crate::usage::percentiles;
+use crate::usage::{histogram, percentiles};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -114,14 +113,12 @@ impl Flow<'_> {
         let polled = pool.poll(timeout, &mut |call, response: &mut ScannedResponse, now| {
             if response.refused {
                 ended.push((call, Outcome::Refused, now));
-            } else if response.error.is_some() || response.cancelled {
-                let error = response.error.take();
-                (self.first_error).get_or_insert_with(|| error.unwrap_or("a watch was cancelled".into()));
+            } else if let Some(error) = response.error.take() {
+                self.first_error.get_or_insert(error);
                 ended.push((call, Outcome::Failed, now));
             } else {
                 match self.resource.receive(call, response) {
-                    Ok(true) => ended.push((call, Outcome::Completed, now)),
-                    Ok(false) => {}
+                    Ok(()) => ended.push((call, Outcome::Completed, now)),
                     Err(error) => wrong = Some(error),
                 }
             }

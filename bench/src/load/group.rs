@@ -1,37 +1,18 @@
-//! A group of connections that share a workload, a schedule and counters. The measured load is one group, and each
-//! background load is another.
+//! The connections that share the workload, with their schedule and counters.
 
-use super::series;
+use super::options::Options;
 use super::template::{Call, RequestTemplate, Values};
 use super::watchers::{CallTag, Pool};
 use super::workload::{CallCountingMode, FreeCallSlot, Workload};
 use crate::client::{ClientSettings, ScannedResponse};
+use crate::usage::histogram;
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
-use std::ops::{AddAssign, Range};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 const FAILURES_PRINTED_MAX: u64 = 3;
-
-/// The configuration of a connection group.
-pub struct ConnectionGroupConfig {
-    pub name: &'static str,
-    pub workload: Box<dyn Workload>,
-    pub connections: usize,
-    /// The maximum number of calls in flight per connection.
-    pub streams: usize,
-    /// Calls due per second; closed loop if None.
-    pub rate: Option<f64>,
-    /// The number of calls after which the connection group stops.
-    pub total: Option<u64>,
-    /// Whether "too many requests" errors are counted separately instead of as failures. The workload is not notified.
-    pub tolerates_refusals: bool,
-    /// The timeout of a call, from when it was due; open loop only. Timeouts are counted separately, and the workload
-    /// is not notified.
-    pub deadline: Option<Duration>,
-}
 
 /// A connection group's call counters, over the whole benchmark run.
 #[derive(Clone, Copy, Default)]
@@ -39,51 +20,29 @@ pub struct GroupCallCounters {
     pub started: u64,
     pub ok: u64,
     pub failed: u64,
-    /// The number of tolerated "too many requests" errors.
-    pub refused: u64,
-    /// Calls that timed out in flight; `skipped` ones were never sent.
-    pub timed_out: u64,
-    pub skipped: u64,
     /// Completed operations; one operation may consist of several calls.
     pub measured: u64,
-    pub bytes: u64,
-    /// The expected increase of the store's revision; `changes` is the number of key changes.
+    /// The expected increase of the store's revision.
     pub expected: u64,
-    pub changes: u64,
 }
 
-impl AddAssign for GroupCallCounters {
-    fn add_assign(&mut self, other: GroupCallCounters) {
-        self.started += other.started;
-        self.ok += other.ok;
-        self.failed += other.failed;
-        self.refused += other.refused;
-        self.timed_out += other.timed_out;
-        self.skipped += other.skipped;
-        self.measured += other.measured;
-        self.bytes += other.bytes;
-        self.expected += other.expected;
-        self.changes += other.changes;
-    }
-}
-
-/// Holds one in-flight call. A long-lived stream keeps its slot between calls.
+/// Holds one in-flight call.
 #[derive(Clone, Copy, Default)]
 struct CallSlot {
-    stream: Option<u32>,
     call: Call,
     /// When the latency of the call began; `None` while the slot is free.
     began: Option<Instant>,
 }
 
 pub struct ConnectionGroup {
-    pub config: ConnectionGroupConfig,
-    /// The group's position among its thread's groups, and those of its connections in the pool.
-    index: usize,
+    pub workload: Box<dyn Workload>,
+    /// The maximum number of calls in flight per connection.
+    streams: usize,
+    /// The positions of its connections in the pool.
     pub clients: Range<usize>,
     templates: Vec<RequestTemplate>,
     values: Values,
-    /// `config.streams` for each connection.
+    /// `streams` for each connection.
     slots: Vec<CallSlot>,
     /// The free slots of each connection.
     free: Vec<Vec<usize>>,
@@ -103,7 +62,7 @@ pub struct ConnectionGroup {
     pub exhausted: bool,
 }
 
-/// Tracks when a connection group's calls are due and when they time out.
+/// Tracks when a connection group's calls are due.
 struct CallSchedule {
     /// The time between calls when they are sent at a fixed rate (open loop).
     interval: Option<Duration>,
@@ -112,59 +71,47 @@ struct CallSchedule {
     end: Option<Instant>,
     /// The connection to try first for the next call, in round-robin order.
     turn: usize,
-    /// The started calls that can time out, in order, as (deadline, call slot, stream ID).
-    awaited: VecDeque<(Instant, usize, u32)>,
-    /// No call can start until a socket event or a timeout occurs.
+    /// No call can start until a socket event occurs.
     blocked: bool,
 }
 
 impl ConnectionGroup {
-    pub fn open(
-        part: ConnectionGroupConfig,
-        index: usize,
-        pool: &mut Pool,
-        address: SocketAddr,
-        seed: u64,
-    ) -> io::Result<Self> {
-        let templates = part.workload.templates().to_vec();
-        let mut settings = ClientSettings::CALLS;
-        settings.detail = part.workload.detail();
-        for _ in 0..part.connections {
-            pool.add(address, settings)?.reports_errors = true;
+    pub fn open(workload: Box<dyn Workload>, options: &Options, pool: &mut Pool) -> io::Result<Self> {
+        let templates = workload.templates().to_vec();
+        for _ in 0..options.connections {
+            pool.add(options.address, ClientSettings::CALLS)?.reports_errors = true;
         }
-        let slots_of = |which| (which * part.streams..(which + 1) * part.streams).rev().collect();
+        let slots_of = |which| (which * options.streams..(which + 1) * options.streams).rev().collect();
         Ok(Self {
-            index,
-            clients: pool.clients.len() - part.connections..pool.clients.len(),
+            clients: pool.clients.len() - options.connections..pool.clients.len(),
             message_bytes_max: templates.iter().map(RequestTemplate::length).max().unwrap_or_default(),
             templates,
             values: Values::default(),
-            slots: vec![CallSlot::default(); part.connections * part.streams],
-            free: (0..part.connections).map(slots_of).collect(),
+            slots: vec![CallSlot::default(); options.connections * options.streams],
+            free: (0..options.connections).map(slots_of).collect(),
             pending: VecDeque::new(),
             counts: GroupCallCounters::default(),
-            latency_ns: series::histogram(),
-            touched: (0..part.connections).collect(),
+            latency_ns: histogram(),
+            touched: (0..options.connections).collect(),
             schedule: CallSchedule {
-                interval: part.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)),
+                interval: options.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)),
                 due: Instant::now(),
                 end: None,
                 turn: 0,
-
-                awaited: VecDeque::new(),
                 blocked: false,
             },
-            random: seed,
-            total: part.total.unwrap_or(u64::MAX),
+            random: options.seed,
+            total: options.total.unwrap_or(u64::MAX),
             begun: 0,
             exhausted: false,
-            config: part,
+            streams: options.streams,
+            workload,
         })
     }
 
     pub fn in_flight(&self) -> u64 {
         let counts = &self.counts;
-        counts.started - counts.ok - counts.failed - counts.refused - counts.timed_out
+        counts.started - counts.ok - counts.failed
     }
 
     /// Whether the group starts calls at a fixed rate (open loop).
@@ -205,28 +152,9 @@ impl ConnectionGroup {
         self.touched = (0..self.clients.len()).collect();
     }
 
-    /// When the next call or timeout is due; `None` if only a socket event can create work.
+    /// When the next call is due; `None` if only a socket event can create work.
     pub fn next_due(&self) -> Option<Instant> {
-        let due = (self.schedule.interval.is_some() && !self.schedule.blocked).then_some(self.schedule.due);
-        let late = self.schedule.awaited.front().map(|(at, ..)| *at);
-        due.into_iter().chain(late).min()
-    }
-
-    /// Cancels the calls that have timed out.
-    pub fn expire(&mut self, pool: &mut Pool, now: Instant) {
-        while let Some(&(at, slot, stream)) = self.schedule.awaited.front()
-            && at <= now
-        {
-            self.schedule.awaited.pop_front();
-            if self.slots[slot].stream == Some(stream) {
-                let which = slot / self.config.streams;
-                pool.clients[self.clients.start + which].cancel(stream);
-                self.slots[slot] = CallSlot::default();
-                self.free[which].push(slot);
-                self.counts.timed_out += 1;
-                self.touch(which);
-            }
-        }
+        (self.schedule.interval.is_some() && !self.schedule.blocked).then_some(self.schedule.due)
     }
 
     /// Records that a connection had a socket event or has a free call slot.
@@ -245,35 +173,34 @@ impl ConnectionGroup {
     /// A connection's slot for the next call, if the stream limit and the send windows allow one now.
     #[inline]
     fn free_slot(&self, pool: &Pool, which: usize) -> Option<usize> {
-        let in_flight = self.config.streams - self.free[which].len();
+        let in_flight = self.streams - self.free[which].len();
         let can_send = pool.clients[self.clients.start + which].can_send(in_flight, self.message_bytes_max);
         self.free[which].last().copied().filter(|_| can_send)
     }
 
-    /// Starts all calls that can start now. `began` is whether the workload's setup is complete; `newest` is the
-    /// store's latest revision.
-    pub fn start_calls(&mut self, pool: &mut Pool, began: bool, newest: i64, now: Instant) {
+    /// Starts all calls that can start now. `began` is whether the workload's setup is complete.
+    pub fn start_calls(&mut self, pool: &mut Pool, began: bool, now: Instant) {
         let is_over = self.schedule.end.is_some() && !self.is_open_loop();
-        if is_over || !began && self.config.workload.is_prepared() {
+        if is_over || !began && self.workload.is_prepared() {
             return;
         }
         self.start_pending(pool, now);
         if self.schedule.interval.is_some() && began {
-            self.start_due(pool, newest, now);
+            self.start_due(pool, now);
         } else {
-            self.start_free(pool, newest, now);
+            self.start_free(pool, now);
         }
         self.start_pending(pool, now);
         self.exhausted &= self.in_flight() == 0 && self.pending.is_empty();
     }
 
     /// Closed loop: starts new requests on the connections listed in `self.touched`, up to their concurrency.
-    fn start_free(&mut self, pool: &mut Pool, newest: i64, now: Instant) {
+    fn start_free(&mut self, pool: &mut Pool, now: Instant) {
         self.exhausted = false;
         for at in 0..self.touched.len() {
             let which = self.touched[at];
             while let Some(slot) = self.free_slot(pool, which) {
-                if !self.start_new(pool, which, slot, newest, now) {
+                if !self.start_new(pool, which, slot, now) {
                     self.exhausted = true;
                     break;
                 }
@@ -282,18 +209,17 @@ impl ConnectionGroup {
     }
 
     /// Open loop: starts due calls round-robin on connections with a free call slot. Other calls remain due.
-    fn start_due(&mut self, pool: &mut Pool, newest: i64, now: Instant) {
+    fn start_due(&mut self, pool: &mut Pool, now: Instant) {
         self.exhausted = self.begun == self.total;
         self.schedule.blocked = self.exhausted;
         while self.is_call_due(now) && !self.schedule.blocked {
             let (count, turn) = (self.clients.len(), self.schedule.turn);
             let started = (turn..turn + count).map(|which| which % count).find(|&which| {
                 let slot = self.free_slot(pool, which);
-                slot.is_some_and(|slot| self.start_new(pool, which, slot, newest, self.schedule.due))
+                slot.is_some_and(|slot| self.start_new(pool, which, slot, self.schedule.due))
             });
             let Some(which) = started else {
                 self.schedule.blocked = true;
-                self.skip_due(now);
                 break;
             };
             self.schedule.turn = (which + 1) % count;
@@ -303,17 +229,9 @@ impl ConnectionGroup {
         }
     }
 
-    /// With a deadline, calls that become due while all streams are busy are skipped instead of queued.
-    fn skip_due(&mut self, now: Instant) {
-        while self.config.deadline.is_some() && self.is_call_due(now) {
-            self.counts.skipped += 1;
-            self.schedule.due += self.schedule.interval.unwrap_or_default();
-        }
-    }
-
     /// Starts a new call of the workload, if it has one.
     #[inline]
-    fn start_new(&mut self, pool: &mut Pool, which: usize, slot: usize, newest: i64, due: Instant) -> bool {
+    fn start_new(&mut self, pool: &mut Pool, which: usize, slot: usize, due: Instant) -> bool {
         if self.begun == self.total {
             return false;
         }
@@ -321,12 +239,10 @@ impl ConnectionGroup {
             slot,
             random: self.next_random(),
             due,
-            newest,
         };
-        let Some(call) = self.config.workload.next(turn) else {
+        let Some(call) = self.workload.next(turn) else {
             return false;
         };
-        self.collect_follow_ups();
         self.begun += 1;
         self.start(pool, which, slot, call, due);
         true
@@ -338,7 +254,7 @@ impl ConnectionGroup {
             let Some((slot, call)) = self.pending.pop_front() else {
                 return;
             };
-            let which = slot / self.config.streams;
+            let which = slot / self.streams;
             if self.free_slot(pool, which).is_some() {
                 self.start(pool, which, slot, call, now);
                 self.touched.push(which);
@@ -356,19 +272,13 @@ impl ConnectionGroup {
         let client = &mut pool.clients[self.clients.start + which];
         let template = &self.templates[call.template];
         let state = &mut self.slots[slot];
-        if let Some(idle) = state.stream.take_if(|_| !template.method.is_bidirectional()) {
-            client.cancel(idle);
-        }
-        let tag = CallTag::Call(self.index as u8, slot);
-        let stream = *state.stream.get_or_insert_with(|| client.open(template.method, tag));
         state.call = call;
         state.began = Some(began);
         self.values.stamp = self.random;
-        client.send(stream, |out| template.write(out, &call, &mut self.values));
+        client.call(template.method, CallTag::Call(slot), |out| {
+            template.write(out, &call, &mut self.values)
+        });
         self.counts.started += 1;
-        if let Some(deadline) = self.config.deadline {
-            self.schedule.awaited.push_back((began + deadline, slot, stream));
-        }
     }
 
     /// The next pseudo-random number (splitmix64).
@@ -383,50 +293,29 @@ impl ConnectionGroup {
 
     /// Handles the response in a slot. Returns when the operation that it completes began, if any.
     #[inline]
-    pub fn receive(&mut self, slot: usize, response: &ScannedResponse) -> io::Result<Option<Instant>> {
+    pub fn receive(&mut self, slot: usize, response: &ScannedResponse) -> Option<Instant> {
         let state = &mut self.slots[slot];
         let template = &self.templates[state.call.template];
-        if !template.method.is_bidirectional() {
-            state.stream = None;
-        } else if let Some(error) = &response.error {
-            return Err(io::Error::other(format!("a long-lived stream ended: {error}")));
-        } else if response.messages == 0 {
-            return Ok(None);
-        }
-        let Some(began) = state.began.take() else {
-            return Ok(None);
-        };
-        self.free[slot / self.config.streams].push(slot);
+        let began = state.began.take()?;
+        self.free[slot / self.streams].push(slot);
         let Some(changes) = template.changes(response) else {
             if let Some(error) = &response.error
                 && self.counts.failed < FAILURES_PRINTED_MAX
             {
                 eprintln!("ringd-bench: a call failed: {error}");
             }
-            let refused = response.refused && self.config.tolerates_refusals;
-            self.counts.refused += u64::from(refused);
-            self.counts.failed += u64::from(!refused);
-            return Ok(None);
+            self.counts.failed += 1;
+            return None;
         };
         self.counts.ok += 1;
-        self.counts.bytes += response.bytes;
-        self.counts.expected += u64::from(changes > 0);
-        self.counts.changes += changes;
-        let began = match self.config.workload.done(slot, &state.call, response) {
+        self.counts.expected += changes;
+        let began = match self.workload.done(slot, &state.call, response) {
             CallCountingMode::Step => None,
             CallCountingMode::Call => Some(began),
             CallCountingMode::Since(began) => Some(began),
         };
-        self.collect_follow_ups();
+        self.pending.extend(self.workload.next_follow_up());
         self.counts.measured += u64::from(began.is_some());
-        Ok(began)
-    }
-
-    /// Collects the workload's follow-up calls: the next steps of multi-call operations that have begun.
-    #[inline]
-    fn collect_follow_ups(&mut self) {
-        while let Some(next) = self.config.workload.next_follow_up() {
-            self.pending.push_back(next);
-        }
+        began
     }
 }

@@ -1,6 +1,6 @@
 //! Many watches, whose events are counted and must come once and in order. One that is canceled aborts the run.
 
-use crate::client::{ClientSettings, ConnectionPool, Event, RpcMethod, ScannedResponse};
+use crate::client::{ClientSettings, ConnectionPool, RpcMethod, ScannedResponse};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,111 +10,71 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 pub enum CallTag {
-    /// A call, by its connection group and slot.
-    Call(u8, usize),
+    /// A call, by its slot.
+    Call(usize),
     /// A stream of the [`Watchers`].
     Watch(usize),
 }
 
 pub type Pool = ConnectionPool<CallTag>;
 
-#[derive(Clone, Default)]
-struct WatchStream {
-    id: Option<u32>,
-    /// The revision of each watch's latest event, by watch ID.
-    newest: Vec<i64>,
-}
+/// Each watch has its own stream.
+const WATCHES_PER_CONNECTION: usize = 100;
 
-#[derive(Default)]
 pub struct Watchers {
-    /// The position of the first connection in the pool.
-    first_client: usize,
-    per_connection: usize,
-    streams: Vec<WatchStream>,
-    /// The watches requested, and by connection those that the server has reported as created.
-    pub count: usize,
-    pub created: Vec<usize>,
-    pub events: u64,
+    /// The revision of each watch's latest event.
+    newest: Vec<i64>,
+    created: usize,
+    events: u64,
 }
 
 impl Watchers {
-    /// Opens the connections for `streams` streams, which are numbered connection by connection.
-    pub fn connect(pool: &mut Pool, address: SocketAddr, streams: usize, per_connection: usize) -> io::Result<Self> {
-        let connections = streams.div_ceil(per_connection);
-        for _ in 0..connections {
-            pool.add(address, ClientSettings::FAN_OUT)?;
+    /// Opens `count` watches whose request `encode` writes, and waits until they are created. No call may be in flight.
+    pub fn open(pool: &mut Pool, address: SocketAddr, count: usize, encode: impl Fn(&mut Vec<u8>)) -> io::Result<Self> {
+        for watch in 0..count {
+            if watch % WATCHES_PER_CONNECTION == 0 {
+                pool.add(address, ClientSettings::FAN_OUT)?;
+            }
+            let client = pool.clients.last_mut().expect("a connection was added");
+            client.call(RpcMethod::Watch, CallTag::Watch(watch), &encode);
         }
-        Ok(Watchers {
-            first_client: pool.clients.len() - connections,
-            per_connection,
-            streams: vec![WatchStream::default(); streams],
-            created: vec![0; connections],
-            ..Watchers::default()
-        })
-    }
-
-    /// Queues the request for a watch on a stream.
-    pub fn add(&mut self, pool: &mut Pool, stream: usize, encode: impl FnOnce(&mut Vec<u8>)) {
-        let client = &mut pool.clients[self.first_client + stream / self.per_connection];
-        let WatchStream { id, newest } = &mut self.streams[stream];
-        let id = *id.get_or_insert_with(|| client.open(RpcMethod::Watch, CallTag::Watch(stream)));
-        client.send(id, encode);
-        newest.push(0);
-        self.count += 1;
-    }
-
-    /// Waits until at most `pending` watches are still to be created. No call may be in flight.
-    pub fn await_created(&mut self, pool: &mut Pool, pending: usize) -> io::Result<()> {
-        while self.created.iter().sum::<usize>() + pending < self.count {
-            self.poll(pool, |_| ())?;
+        let mut watchers = Watchers {
+            newest: vec![0; count],
+            created: 0,
+            events: 0,
+        };
+        while watchers.created < count {
+            pool.poll(STALL_TIMEOUT, &mut |tag, response: &mut ScannedResponse, _| match tag {
+                CallTag::Watch(watch) => watchers.receive(watch, response),
+                CallTag::Call(_) => Ok(()),
+            })?;
         }
-        Ok(())
+        Ok(watchers)
     }
 
-    /// Polls a pool that has no call in flight.
-    pub fn poll(&mut self, pool: &mut Pool, mut each: impl FnMut(&Event)) -> io::Result<()> {
-        pool.poll(STALL_TIMEOUT, &mut |tag, response: &mut ScannedResponse, _| match tag {
-            CallTag::Watch(stream) => self.receive(stream, response, &mut each),
-            CallTag::Call(..) => Ok(()),
-        })
-    }
-
-    /// Checks what has arrived on a stream, and passes its events to `each`.
+    /// Checks what has arrived for a watch.
     #[inline]
-    pub fn receive(
-        &mut self,
-        stream: usize,
-        response: &mut ScannedResponse,
-        mut each: impl FnMut(&Event),
-    ) -> io::Result<()> {
+    pub fn receive(&mut self, watch: usize, response: &mut ScannedResponse) -> io::Result<()> {
         if response.cancelled {
             return Err(io::Error::other("a watch was canceled"));
         }
-        if response.alive > 0 {
-            self.created[stream / self.per_connection] += std::mem::take(&mut response.alive);
-        }
-        for event in &response.events {
+        self.created += std::mem::take(&mut response.alive);
+        for event in response.events.drain(..) {
             let revision = event.row.mod_revision;
-            match self.streams[stream].newest.get_mut(event.watch) {
-                // The changes of one revision come in one message.
-                Some(newest) if revision > *newest || revision == *newest && event.continues_message => {
-                    *newest = revision
-                }
-                Some(newest) => {
-                    let problem = format!("got an event twice or out of order: {revision} after {newest}");
-                    return Err(io::Error::other(format!("watch {} {problem}", event.watch)));
-                }
-                None => return Err(io::Error::other(format!("an event of unknown watch {}", event.watch))),
+            let newest = std::mem::replace(&mut self.newest[watch], revision);
+            // Every call changes at most one key.
+            if revision <= newest {
+                let message = format!("watch {watch} got an event twice or out of order: {revision} after {newest}");
+                return Err(io::Error::other(message));
             }
-            each(event);
+            self.events += 1;
         }
-        self.events += response.events.len() as u64;
-        response.events.clear();
         Ok(())
     }
 
-    /// Whether the watches together have received the `expected` events. More are an error.
-    pub fn received_all(&self, expected: u64) -> io::Result<bool> {
+    /// Whether every watch has received the events of so many `changes`. More are an error.
+    pub fn received_all(&self, changes: u64) -> io::Result<bool> {
+        let expected = changes * self.newest.len() as u64;
         if self.events > expected {
             let message = format!("received {} events, expected {expected}", self.events);
             return Err(io::Error::other(message));

@@ -2,11 +2,9 @@
 
 use super::generator::VALUE_BYTES;
 use crate::flags::{ADDRESS, or_zero, seconds, within};
-use crate::kubernetes::KubernetesVersion;
 use crate::process::ServerProcessIds;
 use crate::usage::ResourceUsageSample;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 const ABOUT: &str = "\
 Scenarios:
@@ -25,12 +23,9 @@ pub struct Options {
     /// The server, or several, separated by commas and used in turn
     #[arg(long, visible_alias = "address", default_value = ADDRESS, value_delimiter = ',')]
     pub endpoints: Vec<SocketAddr>,
-    /// The server's process IDs, separated by commas, for its CPU time, disk bytes and memory
+    /// The server's process IDs, separated by commas, for its CPU time and memory
     #[arg(long)]
     pub process: Option<ServerProcessIds>,
-    /// Also reports the bytes that the whole machine writes to the device under this path
-    #[arg(long)]
-    pub device_of: Option<PathBuf>,
     /// Pods
     #[arg(long, default_value = "30000", value_parser = within(1..=10_000_000_u64))]
     pub keys: u64,
@@ -55,13 +50,9 @@ pub struct Options {
     /// Linearizable gets of random pods for each update, which share the updates' connections and streams
     #[arg(long, default_value = "0", value_parser = within(0..=1000_u64))]
     pub gets_per_update: u64,
-    /// Watches of all pods, each on its own connection
+    /// Watches of all pods, each on its own connection, which also probes the revision and requests progress
     #[arg(long, default_value = "3", value_parser = within(0..=1000_usize))]
     pub watchers: usize,
-    /// The watches' connections probe the revision once per three updates, and request progress; 1.37 has no probes,
-    /// but watches with prev_kv and a get in each Txn's failure branch
-    #[arg(long, default_value = "1.38", value_parser = KubernetesVersion::parse)]
-    pub kubernetes: KubernetesVersion,
     /// Updates of Lease objects per second, on their own connection; 0 for none
     #[arg(long, default_value = "200", value_parser = or_zero(within(0.1..=1e6)))]
     pub heartbeat_rate: f64,
@@ -84,7 +75,7 @@ pub struct Options {
 
 impl Options {
     pub fn sample_usage(&self) -> std::io::Result<ResourceUsageSample> {
-        ResourceUsageSample::now(self.process, self.device_of.as_deref())
+        ResourceUsageSample::now(self.process)
     }
 }
 

@@ -3,8 +3,8 @@
 use super::generator::{KubeObjectGenerator, MEAN_BYTES, PODS_PREFIX};
 use super::options::Options;
 use crate::client::{ConnectionPool, RpcMethod, ScannedResponse, key_hash, requests};
-use crate::load::series::histogram;
 use crate::noise::SeededRng;
+use crate::usage::histogram;
 use serde_json::{Value, json};
 use std::io;
 use std::time::{Duration, Instant};

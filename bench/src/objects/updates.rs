@@ -10,12 +10,10 @@ use crate::audit::{KeyChangeSummary, Nanos, WatchDeliveryVerifier, WriteTimes};
 use crate::client::{
     Client, ConnectionPool, Event, KeyValueMetadata, RpcMethod, ScannedResponse, TIMEOUT, key_hash, requests,
 };
-use crate::kubernetes::KubernetesVersion;
-use crate::load::series::histogram;
 use crate::noise::SeededRng;
 use crate::resource::KubeObjectBuffer;
 use crate::resource::KubeResourceKind::{self, Leases, Pods};
-use crate::usage::{ResourceUsageSample, percentiles};
+use crate::usage::{ResourceUsageSample, histogram, percentiles};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io;
@@ -52,7 +50,8 @@ struct KubeObjectWriter {
     kind: KubeResourceKind,
     clients: Range<usize>,
     rate: Option<f64>,
-    kubernetes: KubernetesVersion,
+    /// Whether a failed compare gets the object, so that a creation can adopt one that exists.
+    adopts: bool,
     rows: Vec<KeyValueMetadata>,
     /// The pods that have no update in flight.
     idle: Vec<usize>,
@@ -71,8 +70,7 @@ impl KubeObjectWriter {
             kind,
             clients,
             rate,
-            // Creations need the failure branch, to adopt the objects that exist.
-            kubernetes: KubernetesVersion::V1_37,
+            adopts: true,
             rows: vec![KeyValueMetadata::default(); objects],
             idle: Vec::with_capacity(objects),
             sent: 0,
@@ -114,7 +112,12 @@ impl KubeObjectWriter {
             due,
             submitted: Instant::now(),
         };
-        let request = |out: &mut Vec<u8>| requests::update(out, key, row.mod_revision, value, self.kubernetes);
+        let request = |out: &mut Vec<u8>| {
+            requests::update(out, key, row.mod_revision, value);
+            if self.adopts {
+                requests::else_get(out, key);
+            }
+        };
         client.call(RpcMethod::Txn, InFlightCallTag::Txn(txn), request);
         self.sent += 1;
     }
@@ -145,7 +148,6 @@ impl KubeObjectWriter {
         Event {
             key_hash: txn.key_hash,
             row,
-            previous,
             ..Event::default()
         }
     }
@@ -215,7 +217,6 @@ struct PodUpdateLoad {
     measured_gets: u64,
     /// Without those that the server refused.
     gets_sent: u64,
-    has_prev_kv: bool,
     probes: WatchCacheProbes,
     measured: Range<Instant>,
     newest: i64,
@@ -244,10 +245,7 @@ impl PodUpdateLoad {
                     &mut self.writers[usize::from(txn.kind == Leases)],
                     self.measured.contains(&txn.due),
                 );
-                let mut event = writer.complete(&txn, response);
-                if !self.has_prev_kv {
-                    event.previous = KeyValueMetadata::default();
-                }
+                let event = writer.complete(&txn, response);
                 self.newest = self.newest.max(response.revision);
                 if measured {
                     writer.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
@@ -327,7 +325,7 @@ impl<'a> PodUpdateBenchmark<'a> {
             newest = newest.max(writer.create(&mut pool, generator, options.streams)?);
             writer.latency_ns.reset();
             writer.refused = 0;
-            writer.kubernetes = options.kubernetes;
+            writer.adopts = false;
         }
         let began = Instant::now();
         let start = began + Duration::from_secs_f64(options.warm_up);
@@ -340,7 +338,6 @@ impl<'a> PodUpdateBenchmark<'a> {
             measured_events: 0,
             measured_gets: 0,
             gets_sent: 0,
-            has_prev_kv: !options.kubernetes.reads_from_cache(),
             probes: WatchCacheProbes::new(options.watchers, began),
             measured: start..start + Duration::from_secs_f64(options.seconds),
             newest,
@@ -366,12 +363,10 @@ impl<'a> PodUpdateBenchmark<'a> {
         let now = Instant::now();
         self.create_watches();
         self.compact(now);
-        if self.options.kubernetes.reads_from_cache() {
-            let (progress, first) = (&mut self.progress, self.options.connections);
-            let clients = &mut self.pool.clients[first..first + self.options.watchers];
-            let updates = progress.writers[0].sent;
-            (progress.probes).send(clients, updates, InFlightCallTag::Probe(progress.newest), now);
-        }
+        let clients = &mut self.pool.clients[self.options.connections..][..self.options.watchers];
+        let updates = self.progress.writers[0].sent;
+        let probe = InFlightCallTag::Probe(self.progress.newest);
+        self.progress.probes.send(clients, updates, probe, now);
         self.send_gets();
         let mut wake = deadline.min(now + POLL);
         for writer in &mut self.progress.writers {
@@ -425,7 +420,7 @@ impl<'a> PodUpdateBenchmark<'a> {
                 progress.audit.relisted(Pods, watch, progress.newest, 0);
                 client.cancel_all();
                 progress.probes.streams[watch] = client.call(RpcMethod::Watch, InFlightCallTag::Watch(watch), |out| {
-                    requests::watch(out, PODS_PREFIX, start, self.options.kubernetes)
+                    requests::watch(out, PODS_PREFIX, start)
                 });
             }
         }

@@ -43,14 +43,23 @@ fn proxies_and_client_recipes_of_etcd_work() {
     run("tests/robustness/run.sh ./recipes");
 }
 
+/// `shapes` and `hosts` have the tests below, the harness's own tests run the training of `optimize`, and scripts/soak
+/// runs `endurance`.
 #[test]
-fn benchmark_comparison_completes() {
+fn benchmarks_complete_in_their_smallest_form() {
     let output = tempfile::tempdir().expect("a directory");
-    let programs = r#"--ringd "$RINGD_BINARY" --loader "$LOADER""#;
-    run(&format!(
-        "scripts/compare.sh --quick --debug {programs} --output '{}/smoke'",
-        output.path().display()
-    ));
+    let output = output.path().display();
+    for command in [
+        format!("release --only pods --only everyday --only store --only put --only single --output '{output}/r'"),
+        format!(r#"builds "$RINGD_BINARY" --no-etcd --only paced --only heartbeats --output '{output}/b'"#),
+        format!("largest-cluster --minutes 0.02 --output '{output}/l'"),
+        "large-store".to_string(),
+        r#"inspect --ringctl "$RINGCTL_BINARY" --keys 400 --large-keys 400"#.to_string(),
+    ] {
+        run(&format!(
+            r#"scripts/bench {command} --quick --ringd "$RINGD_BINARY" --loader "$LOADER""#
+        ));
+    }
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use super::{CallCountingMode, FreeCallSlot, Workload, since_epoch};
 use crate::client::ScannedResponse;
-use crate::kubernetes::KubernetesVersion;
 use crate::load::template::{Call, KEYS_MAX, RequestTemplate};
 
 /// Nodes that renew their Lease objects round-robin with a compare-and-swap Txn, as kubelets do. The objects are
@@ -17,11 +16,11 @@ pub struct NodeHeartbeatWorkload {
 }
 
 impl NodeHeartbeatWorkload {
-    pub fn new(nodes: u64, value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
+    pub fn new(nodes: u64, value_bytes: usize) -> Self {
         Self {
             templates: [
                 RequestTemplate::put(value_bytes),
-                RequestTemplate::put_if_unchanged(value_bytes, kubernetes),
+                RequestTemplate::put_if_unchanged(value_bytes),
             ],
             revisions: vec![0; nodes as usize],
             sent: 0,
@@ -96,12 +95,12 @@ const DELETE: usize = 1;
 const GET: usize = 2;
 
 impl PodChurn {
-    pub fn new(slots: usize, value_bytes: usize, kubernetes: KubernetesVersion) -> Self {
+    pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
             templates: [
-                RequestTemplate::put_if_unchanged(value_bytes, kubernetes),
-                RequestTemplate::delete_if_unchanged(kubernetes),
-                RequestTemplate::consistent_read(value_bytes, kubernetes),
+                RequestTemplate::put_if_unchanged(value_bytes),
+                RequestTemplate::delete_if_unchanged(),
+                RequestTemplate::probe(),
             ],
             pods: vec![Pod::default(); slots],
             first: PODS_FROM + since_epoch().as_secs() % 4000 * 100_000,
@@ -163,7 +162,7 @@ mod tests {
 
     #[test]
     fn pod_is_created_read_updated_and_deleted() {
-        let mut churn = PodChurn::new(2, 64, KubernetesVersion::default());
+        let mut churn = PodChurn::new(2, 64);
         let mut seen = Vec::new();
         for revision in 10..18 {
             let call = churn.next(turn(1, 0)).unwrap();
@@ -188,7 +187,7 @@ mod tests {
 
     #[test]
     fn heartbeat_compares_the_previous_revision() {
-        let mut beats = NodeHeartbeatWorkload::new(2, 64, KubernetesVersion::default());
+        let mut beats = NodeHeartbeatWorkload::new(2, 64);
         let first = beats.next(turn(0, 0)).unwrap();
         let second = beats.next(turn(1, 0)).unwrap();
         assert_eq!((first.number, second.number), (0, 0));

@@ -1,22 +1,18 @@
 //! Workloads choose the next call for each slot. A slot holds one in-flight call on a connection.
 //!
-//! A workload tracks the state that its calls depend on, such as a key's `mod_revision` or a slot's lease. It knows
+//! A workload tracks the state that its calls depend on, such as a key's `mod_revision`. It knows
 //! nothing about connections or scheduling.
 
 mod kubernetes;
-mod leases;
 mod lists;
 mod points;
-mod stm;
 
 pub use kubernetes::{NodeHeartbeatWorkload, PodChurn};
-pub use leases::{GrantRevokeWorkload, LeaseFlood, LeaseWorkload};
-pub use lists::{ListWorkload, RelistWorkload};
-pub use points::{CompactionWorkload, SingleKeyWorkload};
-pub use stm::StmWorkload;
+pub use lists::{ListWorkload, PagedListWorkload};
+pub use points::SingleKeyWorkload;
 
 use super::template::{Call, RequestTemplate};
-use crate::client::{Detail, ScannedResponse};
+use crate::client::ScannedResponse;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A call slot (the capacity for one in-flight call on a connection) that is free to start a call.
@@ -27,8 +23,6 @@ pub struct FreeCallSlot {
     pub random: u64,
     /// When the call is due.
     pub due: Instant,
-    /// The highest revision seen in any response of the benchmark run.
-    pub newest: i64,
 }
 
 /// How a successful call counts in the results.
@@ -55,12 +49,7 @@ pub trait Workload: Send {
         CallCountingMode::Call
     }
 
-    /// How much of a response `done` needs.
-    fn detail(&self) -> Detail {
-        Detail::Brief
-    }
-
-    /// A call that continues an operation, and its slot. Polled after `next` and `done` until it returns `None`.
+    /// A call that continues an operation, and its slot. Polled after `done`.
     fn next_follow_up(&mut self) -> Option<(usize, Call)> {
         None
     }
@@ -68,16 +57,6 @@ pub trait Workload: Send {
     /// Whether the measurement may begin. Earlier calls are setup.
     fn is_prepared(&self) -> bool {
         true
-    }
-
-    /// How many revisions lease expiry will add after the load stops.
-    fn expiry_revisions(&self) -> u64 {
-        0
-    }
-
-    /// An additional field for the JSON report.
-    fn extra_metric(&self) -> Option<(&'static str, u64)> {
-        None
     }
 }
 
@@ -94,7 +73,6 @@ mod tests {
             slot,
             random,
             due: Instant::now(),
-            newest: 0,
         }
     }
 
