@@ -31,7 +31,7 @@ BENCHMARKS = {
         "endurance.command", "an hour with every feature on, and a fault a minute", ("iptables", "ss")
     ),
     "largest-cluster": Benchmark(
-        "large_cluster.largest", "50 000 nodes with two million pods on three members", ("taskset", "openssl")
+        "largest_cluster", "50 000 nodes with two million pods on three members", ("taskset", "openssl")
     ),
     "large-store": Benchmark("large_store", "a store of 30 GB in a memory budget of 2 GiB"),
     "inspect": Benchmark("inspecting", "ringctl on large snapshots, and the first screen of its page"),

@@ -3,7 +3,7 @@
 import unittest
 
 from .figures import OURS
-from .large_cluster.search import is_sustained
+from .large_cluster import is_sustained
 from .machine import TARGET
 from .runner import Runner, Settings
 

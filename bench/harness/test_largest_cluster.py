@@ -2,8 +2,8 @@
 
 from unittest import mock
 
+from . import largest_cluster as largest
 from .__main__ import parse
-from .large_cluster import largest
 from .machine import Failure
 from .test_support import InDirectory
 

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from .. import options, repeatable
 from ..figures import OURS, Json
-from ..large_cluster.search import node_count
+from ..large_cluster import node_count
 from ..machine import Failure, results_folder
 from ..options import Option
 from ..programs import built, tool

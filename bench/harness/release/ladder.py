@@ -9,7 +9,7 @@ import statistics
 from dataclasses import dataclass
 
 from ..figures import Json
-from ..large_cluster.search import NODES_MAX, NODES_MIN, P99_LIMIT_US, by_size, is_sustained, p99_us
+from ..large_cluster import NODES_MAX, NODES_MIN, P99_LIMIT_US, by_size, is_sustained, p99_us
 
 FACTOR = 1.5
 PROBES_MAX, LONG_RUNS_MAX = 7, 6

@@ -6,7 +6,7 @@ from decimal import ROUND_DOWN, Context
 
 from .. import charts, figures, tables
 from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits, markdown_table
-from ..large_cluster.search import is_sustained
+from ..large_cluster import is_sustained
 from ..repeatable import CONNECTIONS, paired_ratios, steal_note
 from . import ladder, plan
 from .saturation import is_saturated

@@ -9,7 +9,7 @@ from functools import partial
 
 from .. import repeatable
 from ..figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, Json
-from ..large_cluster.search import describe
+from ..large_cluster import describe
 from ..machine import Failure, say
 from ..object_runs import Pods
 from ..progress import clock

@@ -5,7 +5,7 @@ import os
 
 from ..cluster import endpoints
 from ..figures import OURS, Json
-from ..large_cluster.search import P99_LIMIT_US
+from ..large_cluster import P99_LIMIT_US
 from ..machine import memory_bytes, with_stolen
 from ..runner import Runner
 from ..server import Server, settle

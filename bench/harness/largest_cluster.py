@@ -20,16 +20,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from .. import gateway, options
-from ..cluster import NAMES, Cluster, endpoints
-from ..figures import OURS, Json, digits, markdown_table
-from ..machine import WORK, Failure, memory_bytes, say
-from ..object_runs import PODS
-from ..options import Option
-from ..repeatable import with_steal
-from ..runner import Runner, Settings
-from ..server import RESTART_SECONDS, settle
-from .search import is_sustained, node_count, p99_us
+from . import gateway, options
+from .cluster import NAMES, Cluster, endpoints
+from .figures import OURS, Json, digits, markdown_table
+from .large_cluster import is_sustained, node_count, p99_us
+from .machine import WORK, Failure, memory_bytes, say
+from .object_runs import PODS
+from .options import Option
+from .repeatable import with_steal
+from .runner import Runner, Settings
+from .server import RESTART_SECONDS, settle
 
 GIB = 2**30
 CORES = 2

@@ -2,7 +2,7 @@
 
 import argparse
 
-from ..figures import Json
+from .figures import Json
 
 P99_LIMIT_US = 100_000
 NODES_MIN, NODES_MAX = 3, 3_000_000

@@ -1,1 +1,0 @@
-"""The control plane of a large Kubernetes cluster."""
