@@ -18,6 +18,18 @@ from .runner import Runner
 from .test_support import InDirectory
 
 ETCD = "etcd 3.7.5"
+MACHINE = {
+    "time": "2026-01-01T00:00:00+00:00",
+    "commit": "0" * 40,
+    "changed": False,
+    "cpu": "a CPU",
+    "cores": 2,
+    "kernel": "6.18",
+    "memory_bytes": 24 << 30,
+    "disk": {"file_system": "ext4", "device": "/dev/vda"},
+    "sync": {"p50_us": 100, "p99_us": 200},
+    "network": ISOLATED,
+}
 README = "before\n<!-- headlines: written by scripts/bench release -->\nstale\n<!-- end of headlines -->\nafter\n"
 
 
@@ -52,14 +64,13 @@ def model_round(value: float) -> Json:
 
 
 def model_results() -> Json:
-    stored = json.loads((ROOT / "bench/harness/testdata/results.json").read_text())
     factors = {"ringd": 4, "ringd on epoll": 3, ETCD: 1}
     rounds = {name: [model_round(value * factor) for value in (900, 100, 200)] for name, factor in factors.items()}
     trials = {"ringd": search(lambda nodes, _: nodes / 40), ETCD: search(lambda nodes, _: nodes / 9)}
     return {
         "format": publish.FORMAT,
         "quick": False,
-        "machine": stored["machine"] | {"network": ISOLATED},
+        "machine": dict(MACHINE),
         "version": "ringd-0.3.0",
         "references": [ETCD],
         "commands": ["scripts/bench release"],
