@@ -151,7 +151,6 @@ impl ProtobufScanner {
         }
         let needed = match (parent, field) {
             (Kind::Row | Kind::EventRow, 1) => length,
-            (Kind::EventRow, 5) => length.min(size_of::<u64>()),
             _ => 0,
         };
         let Some(start) = content.get(..needed) else {
