@@ -232,7 +232,7 @@ class Headlines(InDirectory):
     def test_round_that_kept_its_steal_time_is_named(self) -> None:
         results = model_results()
         results["steps"]["put"] = {"ringd": [{"steal": 0.05}, {"steal": 0.01}]}
-        self.assertIn("2 % steal time: put (1 of 2, up to 5.0 %)", report.machine_list(results))
+        self.assertIn("2 % steal time: put (1 of 2, up to 5.0 %)", report.disturbed_rounds(results))
 
 
 class Publishing(InDirectory):

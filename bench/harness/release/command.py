@@ -5,7 +5,7 @@ saved after each round, tables.md and headlines.svg in target/release-figures/<t
 repeated once, and PERF.md names it; if it fails again, the other steps still run.
 
 Headlines have --rounds of --seconds, and the other steps three short rounds. At full load, probes find each server's
-best number of requests in flight. A round with over 2 % steal time is repeated, and PERF.md says if it stayed above.
+best number of requests in flight. A round with over 2 % steal time is repeated, and the output says if it stays above.
 
 A step that measures latencies starts again with a lighter load if a server uses over 70 % of its core or falls behind.
 If the lightest load saturates a server too, PERF.md says so, and the step has no headline.
@@ -131,7 +131,7 @@ def run(arguments: argparse.Namespace) -> int:
     candidates = plan.LARGE if arguments.probe else plan.STEPS
     steps = [step for step in candidates if not arguments.only or step.name in arguments.only]
     Steps(runner, arguments).run(steps)
-    tables = "\n\n".join(report.perf_regions(results).values())
+    tables = "\n\n".join(filter(None, [*report.perf_regions(results).values(), report.disturbed_rounds(results)]))
     print(tables)
     (folder / "tables.md").write_text(f"{tables}\n")
     (folder / "headlines.svg").write_text(report.headline_image(results))

@@ -231,6 +231,10 @@ def large_table(results: Json, step: plan.Large) -> str:
     return markdown_table([step.title, *names], [size, *usage, *bounds])
 
 
+def disturbed_rounds(results: Json) -> str:
+    return steal_note({step: sum(runs.values(), []) for step, runs in results["steps"].items()})
+
+
 def machine_list(results: Json) -> str:
     machine = results["machine"]
     run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
@@ -238,8 +242,6 @@ def machine_list(results: Json) -> str:
     for step, found in results.get("probes", {}).items():
         chosen = ", ".join(f"{name} {CONNECTIONS * each['streams']}" for name, each in found.items())
         lines.append(f"requests in flight for {step}, chosen by probes: {chosen}")
-    if note := steal_note({step: sum(runs.values(), []) for step, runs in results["steps"].items()}):
-        lines.append(note)
     if saturated := saturated_steps(results):
         lines.append(f"latencies of a saturated server: {', '.join(saturated)}")
     if unfinished := [step.name for step in plan.STEPS if step.name not in results["finished"]]:
