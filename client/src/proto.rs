@@ -5,15 +5,10 @@
 
 #![allow(missing_docs, clippy::doc_markdown, clippy::enum_variant_names)]
 
-/// The messages of `ringdpb.Admin`, a service that only ringd has.
+/// The messages of `ringdpb.Admin`, a service that only ringd has. Any release may add fields, so build these messages
+/// with `..Default::default()`.
 pub mod admin {
     include!(concat!(env!("OUT_DIR"), "/ringdpb.rs"));
-}
-
-/// Like [`admin`], with the fields that were added after 0.2.0. Any release may add more, so build these messages with
-/// `..Default::default()`.
-pub mod admin_latest {
-    include!(concat!(env!("OUT_DIR"), "/ringdpb_latest.rs"));
 }
 
 mod authpb {
@@ -62,52 +57,3 @@ macro_rules! revision_accessors {
 }
 
 revision_accessors!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse);
-
-#[cfg(test)]
-mod tests {
-    use super::admin::*;
-    use super::admin_latest;
-    use prost::Message;
-
-    /// The literals name every field, as a program for 0.2.0 may.
-    #[test]
-    fn released_admin_messages_keep_their_fields() {
-        let source = StandbySource {
-            cluster_id: 1,
-            prefixes: vec![],
-            revision: 2,
-            sequence: 3,
-            digest: 4,
-            is_copying: true,
-            copy_compact_revision: 5,
-        };
-        let state = StandbyState {
-            epoch: 6,
-            source: Some(source),
-            fences: vec![],
-        };
-        let status = StandbyStatusResponse {
-            header: None,
-            state: Some(state),
-            unsupported_members: vec![7],
-            max_batch_bytes: 8,
-        };
-        let mut latest = admin_latest::StandbyStatusResponse::decode(&status.encode_to_vec()[..]).unwrap();
-        latest.shortage = "full".to_string();
-        assert_eq!(
-            StandbyStatusResponse::decode(&latest.encode_to_vec()[..]).unwrap(),
-            status
-        );
-        let change = StandbyChangeRequest {
-            action: 1,
-            epoch: 2,
-            cluster_id: 3,
-            prefixes: vec![],
-            revision: 4,
-            digest: 5,
-            bump: 6,
-        };
-        let latest = admin_latest::StandbyChangeRequest::decode(&change.encode_to_vec()[..]).unwrap();
-        assert_eq!((latest.bump, latest.fence_id), (6, 0));
-    }
-}

@@ -5,7 +5,7 @@ use crate::format::BackedUpAuthStatus;
 use crate::format::record::BucketRow;
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
-use ringd_client::proto::admin_latest::Fence;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
 use std::sync::Arc;
 

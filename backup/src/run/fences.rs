@@ -9,7 +9,7 @@ use crate::server_errors::StatusError;
 use crate::{Error, Result};
 use bytes::Bytes;
 use ringd_client::Code;
-use ringd_client::proto::admin_latest::{Fence, StandbyStatusRequest};
+use ringd_client::proto::admin::{Fence, StandbyStatusRequest};
 use ringd_client::proto::{AlarmRequest, AlarmType, MemberListRequest, StatusRequest};
 use ringd_state_machine::state::standby::covers;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -7,7 +7,7 @@ use crate::format::BackedUpAuthStatus;
 use crate::limits::{CALL_TIMEOUT, STALL_TIMEOUT};
 use crate::{Error, Result};
 use async_trait::async_trait;
-use ringd_client::proto::admin_latest::Fence;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{
     AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, StatusRequest,

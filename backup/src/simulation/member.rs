@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use ringd_client::proto::admin_latest::Fence;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::{RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;

@@ -5,7 +5,7 @@ use crate::limits::STANDBY_CALL_TIMEOUT;
 use crate::run::connection::Connection;
 use crate::{Error, Result};
 use bytes::Bytes;
-use ringd_client::proto::admin_latest::{
+use ringd_client::proto::admin::{
     Fence, MemberLimit, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
 };
 use ringd_client::proto::{AuthStatusRequest, RangeRequest};

@@ -7,7 +7,7 @@ use crate::run::progress::StepProgress;
 use crate::run::snapshot::invalid;
 use crate::{Result, blocking};
 use bytes::Bytes;
-use ringd_client::proto::admin_latest::{AccountSet, ReplicatedChanges, ReplicatedRecord};
+use ringd_client::proto::admin::{AccountSet, ReplicatedChanges, ReplicatedRecord};
 use ringd_proto::depth::decode;
 use ringd_proto::schema::HasSchema;
 use ringd_proto::{leasepb, ringdpb};

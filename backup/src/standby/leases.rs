@@ -3,7 +3,7 @@
 //! An ID can be revoked and granted again, with another TTL, between two lists of the leases. So a TTL is looked up
 //! again whenever a record names the lease, and a few others are in every poll.
 
-use ringd_client::proto::admin_latest::ReplicatedLease;
+use ringd_client::proto::admin::ReplicatedLease;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound::{Excluded, Unbounded};
 

@@ -8,7 +8,7 @@ use crate::limits::{OUTBOX_BYTES, OUTBOX_MOMENTS, STANDBY_LAG_MAX};
 use crate::{Error, Result};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use ringd_client::proto::admin_latest::{ReplicatedChanges, ReplicatedRecord, StandbySource};
+use ringd_client::proto::admin::{ReplicatedChanges, ReplicatedRecord, StandbySource};
 use ringd_state_machine::limits::standby::STANDBY_CHANGES_BYTES_MAX;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::state::standby::extend_digest;

@@ -8,8 +8,8 @@ use crate::{Error, Result};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
-use ringd_client::proto::admin_latest::{
+use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin::{
     AccountSet, AccountsExportRequest, ReplicatedChanges, StandbyAppendRequest, StandbyChangeRequest,
 };
 use ringd_client::proto::{AuthStatusRequest, User, UserAddOptions};

@@ -11,7 +11,7 @@ use crate::run::connection::Connection;
 use crate::run::failure_log::FailureLog;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use ringd_client::proto::admin_latest::StandbyAppendRequest;
+use ringd_client::proto::admin::StandbyAppendRequest;
 use ringd_client::{Code, Reason};
 use std::collections::VecDeque;
 use tracing::warn;

@@ -126,20 +126,14 @@ impl Namespaced for TxnResponse {
 }
 
 macro_rules! untranslated {
-    ($($message:ident)*) => {$(impl Namespaced for $message {})*};
+    ($($message:path)*) => {$(impl Namespaced for $message {})*};
 }
 
-macro_rules! untranslated_admin {
-    ($($message:ident)*) => {$(
-        impl Namespaced for admin::$message {}
-        impl Namespaced for admin_latest::$message {}
-    )*};
-}
-
-untranslated_admin! {
-    QuotaSetRequest QuotaSetResponse QuotaDeleteRequest QuotaDeleteResponse QuotaListRequest QuotaListResponse
-    StandbyStatusRequest StandbyStatusResponse StandbyChangeRequest StandbyChangeResponse
-    StandbyAppendRequest StandbyAppendResponse AccountsExportRequest AccountsExportResponse
+untranslated! {
+    admin::QuotaSetRequest admin::QuotaSetResponse admin::QuotaDeleteRequest admin::QuotaDeleteResponse
+    admin::QuotaListRequest admin::QuotaListResponse admin::StandbyStatusRequest admin::StandbyStatusResponse
+    admin::StandbyChangeRequest admin::StandbyChangeResponse admin::StandbyAppendRequest admin::StandbyAppendResponse
+    admin::AccountsExportRequest admin::AccountsExportResponse
 }
 
 untranslated! {

@@ -89,24 +89,17 @@ requests! {
         "Leader": LeaderRequest => LeaderResponse, read;
         "Resign": ResignRequest => ResignResponse, write;
     }
+    "ringdpb.Admin" {
+        "QuotaSet": admin::QuotaSetRequest => admin::QuotaSetResponse, write;
+        "QuotaDelete": admin::QuotaDeleteRequest => admin::QuotaDeleteResponse, write;
+        "QuotaList": admin::QuotaListRequest => admin::QuotaListResponse, read;
+        "StandbyStatus": admin::StandbyStatusRequest => admin::StandbyStatusResponse, read;
+        "StandbyChange": admin::StandbyChangeRequest => admin::StandbyChangeResponse, write;
+        // Retried like a read, because a repeated batch has no effect.
+        "StandbyAppend": admin::StandbyAppendRequest => admin::StandbyAppendResponse, read;
+        "AccountsExport": admin::AccountsExportRequest => admin::AccountsExportResponse, read;
+    }
 }
-
-macro_rules! admin_requests {
-    ($($admin:ident),*) => {$(requests! {
-        "ringdpb.Admin" {
-            "QuotaSet": $admin::QuotaSetRequest => $admin::QuotaSetResponse, write;
-            "QuotaDelete": $admin::QuotaDeleteRequest => $admin::QuotaDeleteResponse, write;
-            "QuotaList": $admin::QuotaListRequest => $admin::QuotaListResponse, read;
-            "StandbyStatus": $admin::StandbyStatusRequest => $admin::StandbyStatusResponse, read;
-            "StandbyChange": $admin::StandbyChangeRequest => $admin::StandbyChangeResponse, write;
-            // Retried like a read, because a repeated batch has no effect.
-            "StandbyAppend": $admin::StandbyAppendRequest => $admin::StandbyAppendResponse, read;
-            "AccountsExport": $admin::AccountsExportRequest => $admin::AccountsExportResponse, read;
-        }
-    })*};
-}
-
-admin_requests!(admin, admin_latest);
 
 fn read<R>(_: &R, path: &'static str) -> Method {
     Method::read(path)

@@ -12,7 +12,7 @@ use crate::online::roles::MemberRaftRoles;
 use crate::online::tls_check;
 use futures_util::future::join_all;
 use ringd_backup::server_errors::StatusError;
-use ringd_client::proto::admin_latest::StandbyStatusRequest;
+use ringd_client::proto::admin::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
 use ringd_keys::printable;

@@ -15,7 +15,7 @@ use crate::safeguard::Safeguard;
 use driver::Setup;
 use driver::Step::{self, *};
 use link::RoleChange;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::alarm_request::AlarmAction;
 
 const SETUPS: [Setup; 3] = [Setup::Ringd, Setup::Etcd, Setup::Prefix { last: 2 }];

@@ -7,7 +7,7 @@ use crate::run::connection::Connection;
 use crate::run::journal::{Change, Interruption};
 use crate::run::reader::RevisionReader;
 use crate::{Error, Result};
-use ringd_client::proto::admin_latest::{ReplicatedChanges, ReplicatedRecord};
+use ringd_client::proto::admin::{ReplicatedChanges, ReplicatedRecord};
 use ringd_state_machine::state::standby::covers;
 use std::convert::Infallible;
 use tokio::time::timeout;

@@ -11,7 +11,7 @@ use crate::standby::copy::SnapshotMetadata;
 use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringd_client::Code;
-use ringd_client::proto::admin_latest::{AccountsExportRequest, ReplicatedChanges};
+use ringd_client::proto::admin::{AccountsExportRequest, ReplicatedChanges};
 use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep_until};

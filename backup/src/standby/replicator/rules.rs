@@ -11,7 +11,7 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use ringd_client::Code;
 use ringd_client::proto::StatusRequest;
-use ringd_client::proto::admin_latest::{
+use ringd_client::proto::admin::{
     Fence, FenceList, MemberLimit, Quota, QuotaDeleteRequest, QuotaListRequest, QuotaSetRequest, StandbyChangeRequest,
 };
 use std::collections::BTreeSet;

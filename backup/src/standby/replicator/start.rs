@@ -15,7 +15,7 @@ use crate::standby::copy::{SnapshotHistory, SnapshotMetadata};
 use crate::{Error, Result};
 use ringd_client::Reason;
 use ringd_client::proto::LeaseLeasesRequest;
-use ringd_client::proto::admin_latest::ReplicatedChanges;
+use ringd_client::proto::admin::ReplicatedChanges;
 use std::collections::HashSet;
 use std::sync::Arc;
 use tracing::info;

@@ -1,8 +1,8 @@
 //! A replicator process, and the other commands on its two clusters.
 
 pub use crate::backup::harness::*;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
-use ringd_client::proto::admin_latest::{StandbyChangeRequest, StandbyState, StandbyStatusRequest};
+use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin::{StandbyChangeRequest, StandbyState, StandbyStatusRequest};
 use ringd_client::proto::{HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest};
 use ringd_client::{Client, Reason, Request};
 use std::fs::{self, File};

@@ -3,7 +3,7 @@
 use super::harness::*;
 use crate::autopilot;
 use ringd_client::Reason;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_client::proto::admin::standby_change_request::Action;
 use std::process::Command;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};

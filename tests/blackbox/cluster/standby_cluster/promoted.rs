@@ -4,7 +4,7 @@ use super::harness::*;
 use crate::autopilot;
 use prost::Message;
 use ringd_client::Reason;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::{LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest};
 use ringd_proto::leasepb::Lease;
 use support::server::{Program, Server};

@@ -2,8 +2,8 @@
 
 use super::harness::*;
 use prost::Message;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
-use ringd_client::proto::admin_latest::{ReplicatedChanges, ReplicatedRecord, StandbyAppendRequest};
+use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin::{ReplicatedChanges, ReplicatedRecord, StandbyAppendRequest};
 use ringd_client::proto::{
     DeleteRangeRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
     WatchCreateRequest,
@@ -263,7 +263,7 @@ fn standby_expires_and_compacts_nothing_until_promote_which_bumps_and_compacts()
     source.kill();
     // The lease becomes one that would expire at once.
     drop(replicator);
-    let lease = ringd_client::proto::admin_latest::ReplicatedLease { id: 7, ttl: 2 };
+    let lease = ringd_client::proto::admin::ReplicatedLease { id: 7, ttl: 2 };
     let changes = ReplicatedChanges {
         leases: vec![lease],
         ..Default::default()

@@ -2,7 +2,7 @@
 
 use super::harness::*;
 use ringd_client::Reason;
-use ringd_client::proto::admin_latest::StandbyStatusRequest;
+use ringd_client::proto::admin::StandbyStatusRequest;
 use ringd_client::proto::{DeleteRangeRequest, PutRequest, StatusRequest, TxnRequest};
 use support::server::{Program, Server};
 use support::{incompressible, wait};

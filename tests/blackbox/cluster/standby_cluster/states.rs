@@ -1,7 +1,7 @@
 //! Walks the columns of the table of states that are a cluster's roles (safety rule 52).
 
 use ringd_api::method::Method;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_state_machine::state_table::{ClusterRole, Operation};
 
 use super::harness::{Replicator, change, pair};

@@ -1,8 +1,8 @@
 //! `ringctl switchover`: finished, interrupted, undone and reversed.
 
 use super::harness::*;
-use ringd_client::proto::admin_latest::StandbyChangeRequest;
-use ringd_client::proto::admin_latest::standby_change_request::Action;
+use ringd_client::proto::admin::StandbyChangeRequest;
+use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::{DeleteRangeRequest, LeaseKeepAliveRequest, WatchCreateRequest};
 use ringd_client::{Client, Reason};
 use support::block_on;
