@@ -5,16 +5,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from archive import Archive, compressed
-from documentation import redirects
 
 HERE = Path(__file__).resolve().parent
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-# Documents with a second name in /usr/share/doc/ringd: the one that Debian requires, and paths that scripts use.
-COPIES = {
-    "copyright": "LICENSE",
-    "seccomp-ringd.json": "docs/seccomp-ringd.json",
-    "grafana-ringd.json": "docs/grafana-ringd.json",
-}
 
 CONTROL = """\
 Package: ringd
@@ -49,10 +42,10 @@ def package(
     for unit in ("ringd-backup.service", "ringd-replicate.service"):
         files[f"usr/lib/systemd/system/{unit}"] = ((HERE / unit).read_bytes(), 0o644)
     files["etc/default/ringd"] = ((HERE / "ringd.default").read_bytes(), 0o644)
-    for name, content in {**redirects("."), **documents}.items():
+    for name, content in documents.items():
         files[f"usr/share/doc/ringd/{name}"] = (content, 0o644)
-    for name, original in COPIES.items():
-        files[f"usr/share/doc/ringd/{name}"] = (documents[original], 0o644)
+    # Debian requires this name.
+    files["usr/share/doc/ringd/copyright"] = (documents["LICENSE"], 0o644)
     data = Archive(time)
     for name, (content, mode) in sorted(files.items()):
         data.add(name, content, mode)

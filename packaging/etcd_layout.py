@@ -7,7 +7,6 @@ from pathlib import Path
 import image
 from archive import Archive, compressed
 from debian import ARCHITECTURES
-from documentation import redirects
 
 REPOSITORY = "ringd/etcd"
 # The suffix of tags like those of registry.k8s.io/etcd. Raise it for each release with the same etcd version: kubeadm
@@ -44,7 +43,7 @@ def tarball(name: str, programs: Mapping[str, bytes], texts: Mapping[str, bytes]
     archive = Archive(time)
     for file, program in NAMES.items():
         archive.add(f"{name}/{file}", programs[program], 0o755)
-    for file, content in {**redirects("docs"), **texts}.items():
+    for file, content in texts.items():
         archive.add(f"{name}/{file}", content)
     return compressed(archive.finish(), time)
 

@@ -176,18 +176,17 @@ class Packages(unittest.TestCase):
         (root / DOCUMENTS).mkdir(parents=True)
         tarball = self.package(f"ringd-*-linux-{platform.machine()}.tar.gz")
         run("tar", "xf", tarball, "-C", root / DOCUMENTS, "--strip-components=1")
-        self.assertTrue((root / DOCUMENTS / "docs/operations.md").is_file())
+        self.assertTrue((root / DOCUMENTS / "docs/README.md").is_file())
         self.assert_manual_is_complete(root, root / DOCUMENTS)
 
-    def test_debian_package_has_the_manual_with_working_links_and_the_released_paths(self) -> None:
+    def test_debian_package_has_the_manual_with_working_links_and_the_copyright(self) -> None:
         need("dpkg")
         root = self.directory / self._testMethodName
         # Not --install: on a minimal system, dpkg is configured to leave out /usr/share/doc.
         run("dpkg", "--extract", self.package(f"ringd_*_{PLATFORM}.deb"), root)
         for name in ("seccomp-ringd.json", "grafana-ringd.json"):
-            self.assertEqual((root / DOCUMENTS / name).read_bytes(), (ROOT / "docs" / name).read_bytes())
-        for name in ("copyright", "operations.md", "backup.md", "standby-cluster.md"):
-            self.assertTrue((root / DOCUMENTS / name).is_file(), name)
+            self.assertEqual((root / DOCUMENTS / "docs" / name).read_bytes(), (ROOT / "docs" / name).read_bytes())
+        self.assertTrue((root / DOCUMENTS / "copyright").is_file())
         self.assert_manual_is_complete(root, root / "usr/lib/systemd/system")
 
     def test_a_tarball(self) -> None:
