@@ -8,7 +8,7 @@ import image
 from archive import Archive, compressed
 from debian import ARCHITECTURES
 
-REPOSITORY = "ringd/etcd"
+REPOSITORY = "etcd"
 # The suffix of tags like those of registry.k8s.io/etcd. Raise it for each release with the same etcd version: kubeadm
 # upgrades only to a higher tag.
 IMAGE_REVISION = 3

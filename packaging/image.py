@@ -46,21 +46,18 @@ class Layout:
         return self.add(kind, json.dumps(content).encode())
 
     def finish(self, repository: str, tags: Sequence[str], manifest: dict, config: dict, layer: dict) -> bytes:
-        """The whole file, which names the image `REPOSITORY:TAG` for each tag, and likewise in `REGISTRY`."""
-        qualified = f"docker.io/{repository}" if "/" in repository else f"docker.io/library/{repository}"
-        private = [f"{REGISTRY}/{repository.rpartition('/')[2]}:{tag}" for tag in tags]
-        references = {name: name for name in private} | {f"{qualified}:{tag}": tag for tag in tags}
+        """The whole file, which names the image `REGISTRY/REPOSITORY:TAG` for each tag."""
+        names = [f"{REGISTRY}/{repository}:{tag}" for tag in tags]
         manifests = [
             {
                 **manifest,
                 "annotations": {
                     "io.containerd.image.name": name,
-                    "org.opencontainers.image.ref.name": reference,
+                    "org.opencontainers.image.ref.name": tag,
                 },
             }
-            for name, reference in references.items()
+            for name, tag in zip(names, tags, strict=True)
         ]
-        names = private + [f"{repository}:{tag}" for tag in tags]
         config_path, layer_path = (f"blobs/{each['digest'].replace(':', '/')}" for each in (config, layer))
         files = {
             "oci-layout": {"imageLayoutVersion": "1.0.0"},

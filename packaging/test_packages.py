@@ -276,17 +276,14 @@ class Packages(unittest.TestCase):
         with running(*source), running(*self.container(bundle, "ringctl", "backup", "run", "/tmp/backup")) as backup:
             wait_until(lambda: any((bundle / "rootfs/tmp/backup").glob("*/*.full")), backup)
 
-    def test_images_have_their_released_names_and_one_that_no_registry_can_have(self) -> None:
+    def test_images_have_only_names_that_no_registry_can_have(self) -> None:
         for image in self.packages.glob("*-image-*.tar"):
             docker = json.loads(run("tar", "xOf", image, "manifest.json"))[0]["RepoTags"]
             index = json.loads(run("tar", "xOf", image, "index.json"))["manifests"]
             containerd = [manifest["annotations"]["io.containerd.image.name"] for manifest in index]
             kind = image.name.split("-")[0]
-            released = "docker.io/" + {"ringd": "library/ringd", "etcd": "ringd/etcd"}[kind]
-            for tag in {name.split(":")[1] for name in docker}:
-                self.assertIn(f"ringd.invalid/{kind}:{tag}", docker)
-                self.assertIn(f"ringd.invalid/{kind}:{tag}", containerd)
-                self.assertIn(f"{released}:{tag}", containerd)
+            self.assertEqual({name.split(":")[0] for name in docker}, {f"ringd.invalid/{kind}"})
+            self.assertEqual(containerd, docker)
 
     def test_chart_archive_names_the_image_and_all_packages_have_the_alert_rules(self) -> None:
         helm = TARGET / "deployment-tools/helm"
@@ -346,7 +343,7 @@ class Packages(unittest.TestCase):
         image = self.package(f"etcd-v*[0-9]{variant}-image-{PLATFORM}.tar")
         version = re.split("-v?", image.name)[1]
         for tag in (f"{version}-3{variant}", f"v{version}{variant}"):
-            run("skopeo", "inspect", f"docker-archive:{image}:ringd/etcd:{tag}")
+            run("skopeo", "inspect", f"docker-archive:{image}:ringd.invalid/etcd:{tag}")
             config = json.loads(run("skopeo", "inspect", "--config", f"oci-archive:{image}:{tag}"))["config"]
             self.assertNotIn("Entrypoint", config)
             self.assertNotIn("ETCD_", " ".join(config["Env"]))
