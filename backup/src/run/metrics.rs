@@ -184,10 +184,8 @@ async fn respond(mut socket: TcpStream, render: impl Fn() -> StatusPages) -> std
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
     let is_for = |path| request.split([' ', '?']).take(2).eq(["GET", path]);
-    // The chart probes the second form, which an image from before `/readyz` passes too.
-    let is_probe = is_for("/readyz") || request.starts_with("GET /metrics?readyz ");
     let pages = render();
-    let (status, body) = match pages.readiness.filter(|_| is_probe) {
+    let (status, body) = match pages.readiness.filter(|_| is_for("/readyz")) {
         Some(Ok(())) => ("200 OK", "ok\n".to_string()),
         Some(Err(obstacle)) => ("503 Service Unavailable", format!("{obstacle}; see the log\n")),
         None if is_for("/metrics") => ("200 OK", pages.metrics),

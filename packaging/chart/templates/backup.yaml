@@ -53,8 +53,7 @@ spec:
           ports:
             - {name: metrics, containerPort: 2382}
           readinessProbe:
-            # The same as /readyz, which older images lack.
-            httpGet: {path: "/metrics?readyz", port: metrics}
+            httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
           volumeMounts:
