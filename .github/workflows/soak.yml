@@ -92,6 +92,5 @@ jobs:
           path: |
             target/soak.log
             target/etcd-suites/*/*/*.log
-            target/releases/*/logs
             fuzz/artifacts
             /tmp/ringd-test-*.log

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use support::certificates::CertificateAuthority;
 use support::grpc::Channel;
 use support::server::{Program, Server};
-use support::{block_on, conversion, etcd, wait};
+use support::{block_on, etcd, wait};
 
 /// Makes each member the leader in turn, so that each version leads and follows the other.
 fn rotate_leadership(combined: &mut CombinedCluster, load: &Load, root: &Arc<ClientConfig>) {
@@ -66,9 +66,6 @@ fn restart_with(combined: &mut CombinedCluster, load: &Load, member: usize, bina
     // The member must have entries to catch up on.
     combined.await_writes(load, 10 * load::WRITERS as u64);
     let server = &mut combined.cluster.members[member];
-    if binary != Program::Ringd.path() {
-        conversion::export_for_older_ringd(server);
-    }
     server.set_ringd_binary(binary);
     server.spawn().expect("a member starts");
     server.wait_until_healthy().expect("a healthy member");
