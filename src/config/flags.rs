@@ -169,8 +169,6 @@ pub const FLAGS: &[Flag] = &[
     flag("value-compression", "true", Boolean, Used),
     flag("value-deltas", "auto", Word, Used),
     flag("watch-eager-progress", "true", Boolean, Used),
-    flag("watch-coalesce-interval", "5ms", Duration, Ignored),
-    flag("write-coalesce-interval", "3ms", Duration, Ignored),
     flag("flow-weights", "", List, Used),
     flag("flow-rate-limits", "", List, Used),
     flag("import-etcd-data", "true", Boolean, Used),

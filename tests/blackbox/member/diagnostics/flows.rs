@@ -226,13 +226,3 @@ fn waits_for_the_wal_show_in_metrics_log_and_top() {
     assert!(metric(&server, "ringd_flow_wait_seconds_count{reason=\"wal\"}") > Some(0.0));
     assert!(server.log().contains("\"waited-for\":\"wal\""), "{}", server.log());
 }
-
-#[test]
-fn coalescing_flags_are_accepted_with_a_warning() {
-    let server = Server::start(
-        Program::Ringd,
-        &["--write-coalesce-interval=1ms", "--watch-coalesce-interval=0"],
-    );
-    let warning = "no effect in ringd: --watch-coalesce-interval, --write-coalesce-interval";
-    assert!(server.log().contains(warning), "{}", server.log());
-}
