@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// A file with this many printable ASCII bytes in a row has a part that is not UTF-16.
 const ASCII_RUN_BYTES: usize = 32;
@@ -74,15 +74,7 @@ pub fn secret(bytes: &[u8]) -> Result<String, TextFileError> {
     }
 }
 
-/// Decodes the escapes in the path of a `file://` URL. A name that exists with its `%` is taken as it is, because
-/// ringd 0.2.0 created such names.
+/// Decodes the escapes in the path of a `file://` URL.
 pub fn file_url_path(path: &str) -> PathBuf {
-    let has_escape = |part: &&Path| {
-        part.file_name()
-            .is_some_and(|name| name.as_encoded_bytes().contains(&b'%'))
-    };
-    if Path::new(path).ancestors().find(has_escape).is_some_and(Path::exists) {
-        return path.into();
-    }
     OsString::from_vec(percent_encoding::percent_decode_str(path).collect()).into()
 }

@@ -154,13 +154,14 @@ fn secret_is_one_line_and_keeps_its_blanks() {
 }
 
 #[test]
-fn file_url_is_decoded_unless_its_literal_name_exists() {
+fn file_url_is_decoded_although_its_literal_name_exists() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let url = format!("{}/a%20b/c", root.display());
     assert_eq!(file_url_path(&url), root.join("a b/c"));
     std::fs::create_dir(root.join("a%20b")).unwrap();
-    assert_eq!(file_url_path(&url), root.join("a%20b/c"));
+    assert_eq!(file_url_path(&url), root.join("a b/c"));
+    assert_eq!(file_url_path(&url.replace("%20", "%2520")), root.join("a%20b/c"));
 }
 
 /// A PEM file in one of the ways in which editors and templates save it.
