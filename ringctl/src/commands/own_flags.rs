@@ -9,8 +9,6 @@ use crate::online::cli::syntax::{CommandPath, ScannedArgs};
 use crate::online::cli::variables::Variables;
 use crate::online::failure::{Failure, Result};
 use clap::Subcommand;
-use std::ffi::OsString;
-use std::path::Path;
 
 /// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.
 const OVERRIDABLE: &[&str] = &[
@@ -56,8 +54,8 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("revert", "timeline", &["from"]),
     ("switchover", "dest-password", &["dest-user"]),
     ("ui", "to-revision", &["from"]),
-    ("usage", "quota-backend-bytes", &["from", "data-dir", "file"]),
-    ("usage", "to-revision", &["from", "data-dir", "file"]),
+    ("usage", "quota-backend-bytes", &["from"]),
+    ("usage", "to-revision", &["from"]),
 ];
 
 /// Those of these flags that select neither data nor credentials, so that they only cause a warning.
@@ -72,14 +70,11 @@ pub(super) fn is_own(path: &CommandPath, scanned: &ScannedArgs) -> bool {
         || command == "get" && SOURCE_FLAGS.iter().any(|flag| scanned.has(flag))
 }
 
-/// Checks the flags of a command of ringctl's own, and resolves `revert --key`.
-pub(super) fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>, variables: &Variables) -> Result {
+/// Checks the flags of a command of ringctl's own.
+pub(super) fn check(path: &CommandPath, scanned: &ScannedArgs, variables: &Variables) -> Result {
     let command = path.names()[1..].join(" ");
     if !is_own(path, scanned) {
         return Ok(());
-    }
-    if command == "revert" {
-        separate_keys(path, scanned, variables)?;
     }
     for flag in scanned.overridden() {
         if !OVERRIDABLE.contains(&flag) {
@@ -106,29 +101,6 @@ pub(super) fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>, v
     check_s3_flags(&command, scanned)?;
     check_output_flags(&command, scanned)?;
     warn_of_connection_flags(&command, path, scanned, variables);
-    Ok(())
-}
-
-/// `--key` is both the global flag for a private key, which only `--cert` needs, and `revert`'s flag for an exact key.
-/// Moves the values of the second kind to `--exact-key`.
-fn separate_keys<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>, variables: &Variables) -> Result {
-    let mut keys = scanned.remove("key");
-    let mut private = Vec::new();
-    if (scanned.has("cert") || variables.sets("cert")) && !variables.sets("key") {
-        let is_only = keys.len() == 1;
-        let is_file = |key: &OsString| Path::new(key).metadata().is_ok_and(|found| !found.is_dir());
-        private.extend(keys.extract_if(.., |key| is_only || is_file(key)));
-        if private.len() != 1 && private.len() + keys.len() > 0 {
-            let message = "--cert needs exactly one --key that is a file; give the keys to revert with --exact-key";
-            return Err(Failure::bad_arguments(message));
-        }
-    }
-    for (long, values) in [("key", private), ("exact-key", keys)] {
-        if let Some(flag) = path.long_flag(long.as_bytes()) {
-            let set = |value: &OsString| scanned.set(flag, value);
-            values.iter().try_for_each(set).map_err(Failure::error)?;
-        }
-    }
     Ok(())
 }
 
@@ -206,9 +178,8 @@ pub(super) fn is_offline(command: &str, scanned: &ScannedArgs) -> bool {
     match command {
         "backup list" | "backup restore" | "backup verify" => true,
         "diff" => !has_source(scanned, Place::is_live),
-        "get" | "history" | "ls" => scanned.has("from"),
+        "get" | "history" | "ls" | "usage" => scanned.has("from"),
         "trial" => scanned.has("before"),
-        "usage" => scanned.has("from") || scanned.has("data-dir") || scanned.has("file"),
         _ => false,
     }
 }

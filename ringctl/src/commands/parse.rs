@@ -114,7 +114,7 @@ pub(super) fn parse(
                 scanned.operands.drop_carriage_returns();
             }
             let variables = Variables::for_line(&scanned);
-            own_flags::check(&path, &mut scanned, &variables)?;
+            own_flags::check(&path, &scanned, &variables)?;
             let environment = environment::apply(&path, &mut scanned, variables);
             if own_flags::is_offline(&path.names()[1..].join(" "), &scanned) {
                 scanned.remove("expect-cluster");

@@ -2,12 +2,10 @@
 
 use super::backup::check_hash;
 use super::database::{Database, DatabaseError, PairVisitor};
-use super::directory::{DirectoryError, LOCKED, check_layout, check_states};
+use super::directory::{DirectoryError, LOCKED, check_layout};
 use super::{input, log};
 use ringd_backup::restore::KeyVersion;
-use ringd_conversion::SnapAndWalDirs;
 use ringd_log_core::boot::database::OLD_PAGE_FILE;
-use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -47,25 +45,6 @@ pub(crate) fn is_data_file(path: &Path) -> bool {
     is_file || path.join("member").is_dir() || path.is_dir() && database_in(path).is_some()
 }
 
-/// The file that stands for the last checkpoint of ringd's or etcd's data directory.
-pub(crate) fn checkpoint_of(directory: &Path) -> Result<PathBuf> {
-    let directories = SnapAndWalDirs::new(OsFileSystem, directory, &directory.join("member/wal"));
-    let page_file = directory.join("member/snap").join(OLD_PAGE_FILE);
-    if !directories.database().exists() && !page_file.exists() {
-        return Err(not_a_data_directory(directory));
-    }
-    if directories.belongs_to_etcd()? {
-        return Ok(directories.database());
-    }
-    check_states(&directory.join("member/snap"), Operation::ReadData)?;
-    // Under its old name, the file stands for its last checkpoint, whose values need not be read.
-    Ok(if page_file.exists() {
-        page_file
-    } else {
-        directories.database()
-    })
-}
-
 /// The text of an error of this module, for a command whose `timeout_flag` limits the wait for a lock.
 pub(crate) fn describe(error: &(dyn Error + 'static), timeout_flag: &str) -> String {
     match error.downcast_ref() {
@@ -80,8 +59,11 @@ fn not_a_data_directory(directory: &Path) -> Box<dyn Error> {
     if let Err(error) = check_layout(directory) {
         return error.into();
     }
-    let problem = format!("not a data directory: member/snap has neither db nor {OLD_PAGE_FILE}");
-    format!("{}: {problem}", directory.display()).into()
+    format!(
+        "{}: not a data directory: member/snap/db is missing",
+        directory.display()
+    )
+    .into()
 }
 
 /// Warns if the WAL beside etcd's database has later entries. Only a server can apply those.

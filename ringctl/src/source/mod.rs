@@ -124,14 +124,6 @@ impl Source {
         Ok(Source::File(file.map_err(file_failure)?))
     }
 
-    /// Like [`Self::file`], but reads a directory as of its last checkpoint.
-    pub(crate) fn checkpoint(path: &Path, invocation: &Invocation) -> Result<Source> {
-        if path.is_dir() {
-            return Source::file(&data_file::checkpoint_of(path).map_err(file_failure)?, invocation);
-        }
-        Source::file(path, invocation)
-    }
-
     /// Prepares reads of the keys in `range` at `point`.
     pub(crate) async fn keyspace(self, point: RestorePoint, range: &RangeRequest, detail: Detail) -> Result<Keyspace> {
         self.keyspace_of(point, &|key| is_in_range(range, key), detail).await

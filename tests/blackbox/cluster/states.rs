@@ -25,7 +25,7 @@ pub fn assert_offline_commands(member: &Server, is_allowed: impl Fn(Operation) -
         (Operation::ReadData, format!("snapshot status {data}/member/snap/db")),
         (Operation::ReadData, format!("hashkv {data}/member/snap/db")),
         (Operation::ReadData, format!("dump-db {data}/member/snap/db")),
-        (Operation::ReadData, format!("usage --data-dir {data}")),
+        (Operation::ReadData, format!("usage --from {data}")),
         (Operation::ReadWal, format!("dump-logs --data-dir {data}")),
         (Operation::Verify, format!("verify --data-dir {data}")),
         (Operation::Salvage, format!("salvage {data} {new}/salvaged")),

@@ -1,4 +1,4 @@
-//! `revert --prefix` and `--key`: makes the selected keys equal to an earlier state.
+//! `revert --prefix` and `--exact-key`: makes the selected keys equal to an earlier state.
 
 use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};

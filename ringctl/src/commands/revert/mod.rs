@@ -35,7 +35,7 @@ pub(crate) struct Revert {
     /// Revert the keys with this prefix, in which * matches within one level; '*' is all keys; can be repeated
     #[arg(long)]
     prefix: Vec<OsString>,
-    /// Revert exactly this key; can be repeated. --key is the same, except for the private key file of --cert
+    /// Revert exactly this key; can be repeated
     #[arg(long)]
     exact_key: Vec<OsString>,
     /// Bring back this Kubernetes namespace, by default as it was when its deletion began
@@ -74,7 +74,8 @@ pub(crate) struct Revert {
 
 impl Revert {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
-        let [] = (invocation.operands).exactly("revert takes no arguments; use --prefix, --key or --namespace")?;
+        let [] =
+            (invocation.operands).exactly("revert takes no arguments; use --prefix, --exact-key or --namespace")?;
         let namespace = self.namespace()?;
         let point = self.source.point.parse()?;
         if namespace.is_none() && matches!(point, RestorePoint::Latest) && !self.source.is_file() {
@@ -135,14 +136,14 @@ impl Revert {
     fn namespace(&self) -> Result<Option<Namespace>> {
         let has_keys = !self.prefix.is_empty() || !self.exact_key.is_empty();
         let problem = match &self.namespace {
-            None if !has_keys => "--prefix, --key or --namespace is required".to_string(),
-            None if self.exact_key.iter().any(|key| key.is_empty()) => "--key is empty".to_string(),
+            None if !has_keys => "--prefix, --exact-key or --namespace is required".to_string(),
+            None if self.exact_key.iter().any(|key| key.is_empty()) => "--exact-key is empty".to_string(),
             // A script's variable may be unset, and nobody reads its plan.
             None if self.yes && self.prefix.iter().any(|prefix| prefix.is_empty()) => {
                 "--prefix is empty; to revert all keys without a confirmation, pass --prefix '*'".to_string()
             }
             None => return Ok(None),
-            Some(_) if has_keys => "--namespace cannot be combined with --prefix or --key".to_string(),
+            Some(_) if has_keys => "--namespace cannot be combined with --prefix or --exact-key".to_string(),
             // A negative duration is parsed as zero.
             Some(_) if self.stage_pause.is_zero() => "--stage-pause must be positive".to_string(),
             Some(name) if !is_namespace_name(name) => {
@@ -171,7 +172,7 @@ mod tests {
     fn selection_that_is_missing_or_invalid_is_refused() {
         for (line, text) in [
             ("revert", "is required"),
-            ("revert --exact-key=", "--key is empty"),
+            ("revert --exact-key=", "--exact-key is empty"),
             ("revert -n a,b", "invalid --namespace"),
             ("revert -n a --stage-pause=-1s", "must be positive"),
         ] {

@@ -8,7 +8,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Activity;
-use crate::source::{Detail, Keyspace, Prefix, Scan, Source, SourceFlags, USAGE, current_member};
+use crate::source::{Detail, Keyspace, Prefix, Scan, SourceFlags, USAGE, current_member};
 use crate::table::size;
 use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code};
@@ -20,7 +20,7 @@ use ringd_proto::ringdpb::{KeyUsage, PrefixUsage, QuotaListResponse, QuotaStatus
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// The timeout of the member's usage scan, unless `--command-timeout` is set, whose default is too short for large
@@ -40,12 +40,6 @@ pub(crate) struct PrefixUsageArgs {
     /// The character that ends a level of a key
     #[arg(long, default_value = "/")]
     separator: String,
-    /// Like --from, but reads a directory as of its last checkpoint
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
-    /// The same as --data-dir
-    #[arg(long)]
-    file: Option<PathBuf>,
     /// Backend quota in bytes to compare the usage with, for --from
     #[arg(long, default_value = "2147483648")]
     quota_backend_bytes: i64,
@@ -70,7 +64,7 @@ impl PrefixUsageArgs {
         // The flags are checked before a large file is read.
         totals(&request)?;
         let point = self.source.point.parse()?;
-        let source = self.open(invocation).await?;
+        let source = self.source.open(invocation).await?;
         let keyspace = match source.keyspace(point, &RangeRequest::prefix(""), Detail::Sizes).await? {
             Keyspace::Cluster { client, .. } => {
                 let probe = RangeRequest {
@@ -135,20 +129,6 @@ impl PrefixUsageArgs {
             tree.response.prefixes[0].prefix = text;
         }
         Ok((tree, quotas))
-    }
-
-    async fn open(&self, invocation: &Invocation) -> Result<Source> {
-        match (&self.source.from, &self.data_dir, &self.file) {
-            (_, None, None) => self.source.open(invocation).await,
-            (None, Some(path), None) | (None, None, Some(path)) => {
-                // This refuses the flags of a continuous backup.
-                self.source.open_stored(invocation)?;
-                Source::checkpoint(path, invocation)
-            }
-            _ => Err(Failure::bad_arguments(
-                "--from, --data-dir and --file exclude each other",
-            )),
-        }
     }
 }
 

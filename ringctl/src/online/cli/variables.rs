@@ -77,8 +77,7 @@ impl Variables {
         }
         self.0.retain(|name, _| {
             let flag = name[PREFIX.len()..].to_lowercase().replace('_', "-");
-            // Without `--cert`, `--key` may be `revert`'s flag for a key of the store.
-            given(&flag).is_none() || (flag == "key" && given("cert").is_none())
+            given(&flag).is_none()
         });
     }
 

@@ -63,7 +63,7 @@ fn slow_revert_restore_and_defrag_show_progress_except_as_etcdctl() {
     std::os::unix::fs::symlink(ringctl_path(), &etcdctl).unwrap();
     let restored = files.path().join("restored.db");
     for (line, label) in [
-        (format!("revert --key /a --to-revision {goal} --yes"), "writing "),
+        (format!("revert --exact-key /a --to-revision {goal} --yes"), "writing "),
         (
             format!("backup restore {} --output {}", backup.url, restored.display()),
             "restoring ",

@@ -23,7 +23,7 @@ const READERS: [&str; 11] = [
     "dump-db FILE --bucket=key",
     "get /app/ --prefix --from=FILE",
     "ls /app/ --from=FILE",
-    "usage --file=FILE",
+    "usage --from=FILE",
     "history /app/ --prefix --diff --from=FILE",
     "revert --prefix=/app/ --dry-run --from=FILE",
     "diff FILE cluster --prefix=/app/same",

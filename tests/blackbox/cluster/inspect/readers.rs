@@ -26,14 +26,13 @@ const LIVE: [&str; 7] = [
     "diff member:ADDRESS@1 member:ADDRESS --prefix=/app/",
 ];
 /// The same, for a data directory.
-const STORED: [&str; 7] = [
+const STORED: [&str; 6] = [
     "get /app/ --prefix --from=DIR --command-timeout=1ms",
     "ls /app/ --from=DIR --command-timeout=1ms",
     "usage /app/ --from=DIR --command-timeout=1ms",
     "history /app/ --prefix --from=DIR --command-timeout=1ms",
     "diff DIR@1 DIR --command-timeout=1ms",
     "dump-db DIR --timeout=1ms",
-    "usage /app/ --data-dir=DIR --command-timeout=1ms",
 ];
 /// These take only the data directory itself. The first two only read it.
 const OFFLINE: [&str; 7] = [
@@ -154,10 +153,10 @@ fn check_stopped(directory: &Path) {
     for line in &OFFLINE[..2] {
         assert_succeeds(run_on(line, directory));
     }
-    for line in &STORED[..6] {
+    for line in STORED {
         assert_works(line, run_on(line, &member));
     }
-    for line in STORED[6..].iter().chain(&OFFLINE) {
+    for line in OFFLINE {
         assert_names(line, run_on(line, &member), "pass the directory that contains member");
     }
     for closed in [directory, &member] {

@@ -76,8 +76,8 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
     printed(&server, &format!("snapshot save {}", backup.display()));
     assert!(server.stop().success());
     for source in [
-        format!("--file={}", backup.display()),
-        format!("--data-dir={}", directory.display()),
+        format!("--from={}", backup.display()),
+        format!("--from={}", directory.display()),
     ] {
         let offline = json(&server, &format!("usage --limit 2 {source}"));
         assert_eq!(figures(&offline), expected_figures(), "{source}");
@@ -93,9 +93,10 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
         .arg(&backup)
         .args(flags.split(' '));
     assert!(restore.output().expect("ringctl starts").status.success());
-    let revision = json(&server, &format!("usage --data-dir={bumped}"))["revision"].as_i64();
+    let revision = json(&server, &format!("usage --from={bumped}"))["revision"].as_i64();
     assert_eq!(revision, online["revision"].as_i64().map(|revision| revision + 1000));
-    let elsewhere = format!("usage --data-dir={}", files.path().display());
+    std::fs::create_dir(files.path().join("member")).expect("a directory");
+    let elsewhere = format!("usage --from={}", files.path().display());
     run(&server, &elsewhere).expect(1, &["not a data directory"]);
 }
 
@@ -106,10 +107,7 @@ fn etcd_reports_its_history_only_from_its_directory() {
     run(&server, "usage /r/").expect(0, &["/r/pods/", "2499", "did not report its history"]);
     run(&server, "top --once").expect(1, &["the server is etcd"]);
     server.stop();
-    let report = json(
-        &server,
-        &format!("usage --data-dir={}", server.data_directory().display()),
-    );
+    let report = json(&server, &format!("usage --from={}", server.data_directory().display()));
     assert_eq!(figures(&report), expected_figures());
 }
 

@@ -55,7 +55,7 @@ fn every_prefix_pattern_and_key_is_reverted_and_nothing_else() {
         let goal = keys().map(|key| put(&server, key, "old")).max().unwrap();
         keys().for_each(|key| _ = put(&server, key, "new"));
         put(&server, "/r/jobs/shop/later", "new");
-        let flags = r"--prefix /a/ --prefix /b/ --prefix /b/1 --prefix /r/*/shop/ --key /n/shop --prefix /star\*";
+        let flags = r"--prefix /a/ --prefix /b/ --prefix /b/1 --prefix /r/*/shop/ --exact-key /n/shop --prefix /star\*";
         printed(&server, &format!("revert {flags} --to-revision {goal} --yes"));
         let reverted = selected.iter().map(|key| format!("{key}=old"));
         let mut expected: Vec<String> = reverted.chain(others.map(|key| format!("{key}=new"))).collect();
@@ -68,7 +68,7 @@ fn every_prefix_pattern_and_key_is_reverted_and_nothing_else() {
 fn key_or_pattern_that_matches_nothing_is_an_error() {
     let server = Server::subject(&[]);
     put(&server, "/a/b/c", "1");
-    for flag in ["--key /a/b", "--prefix /*/c"] {
+    for flag in ["--exact-key /a/b", "--prefix /*/c"] {
         let line = format!("revert --prefix /a/ {flag} --to-revision 1 --yes");
         assert_fails(run(&server, &line), &["no key matches"]);
     }
@@ -80,7 +80,7 @@ fn key_or_pattern_that_matches_nothing_is_an_error() {
 }
 
 #[test]
-fn key_flag_names_the_private_key_of_a_certificate_and_exact_keys() {
+fn key_flag_names_only_the_private_key_of_a_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_string()]).unwrap();
     let [cert, key] = ["cert", "key"].map(|name| directory.path().join(name).display().to_string());
@@ -99,10 +99,8 @@ fn key_flag_names_the_private_key_of_a_certificate_and_exact_keys() {
         output(command.arg("--command-timeout=60s").envs(environment.to_vec()))
     };
     for (flags, environment) in [
-        (format!("--key {key} --key /a"), None),
-        (format!("--key /a --key {key}"), None),
         (format!("--exact-key /a --key {key}"), None),
-        ("--key /a".to_string(), Some(("ETCDCTL_KEY", key.as_str()))),
+        ("--exact-key /a".to_string(), Some(("ETCDCTL_KEY", key.as_str()))),
     ] {
         let plan = assert_succeeds(attempt(&flags, environment.as_slice())).out;
         assert!(plan.starts_with("delete \"/a\"\nReverting"), "{flags}: {plan}");
@@ -112,7 +110,11 @@ fn key_flag_names_the_private_key_of_a_certificate_and_exact_keys() {
         &["2 to delete"],
     );
     assert_fails(attempt("--prefix /a --key /missing.key", &[]), &["open /missing.key"]);
-    assert_fails(attempt(&format!("--key {key} --key {cert}"), &[]), &["--exact-key"]);
+    assert_fails(attempt(&format!("--key {key} --key /a"), &[]), &["more than once"]);
+    let line = "revert --to-revision 1 --yes --key /a";
+    assert_fails(run(&server, line), &["--exact-key"]);
+    assert_fails(run(&server, &format!("{line} --prefix /ab")), &["--cert"]);
+    assert_eq!(contents(&server), ["/a=1", "/ab=1"]);
 }
 
 #[test]

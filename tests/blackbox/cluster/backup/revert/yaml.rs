@@ -17,7 +17,7 @@ fn every_command_prints_the_object() {
     let history = document("create at revision 2") + "---\n# /c: delete at revision 3\n";
     assert_eq!(printed(&server, "history /c -w yaml"), history);
 
-    let plan = printed(&server, "revert --key /c --to-revision=2 --dry-run -w yaml");
+    let plan = printed(&server, "revert --exact-key /c --to-revision=2 --dry-run -w yaml");
     assert!(plan.starts_with(&(document("create") + "---\n# Reverting")), "{plan}");
 
     let events = document("put at revision 2") + "---\n# /c: delete at revision 3\n";
@@ -65,7 +65,7 @@ fn commands_warn_of_values_that_kubectl_would_skip() {
     for line in [
         "get /a --rev=2",
         "history /a",
-        "revert --key /a --to-revision=2 --dry-run --allow-undecodable",
+        "revert --exact-key /a --to-revision=2 --dry-run --allow-undecodable",
     ] {
         let result = assert_succeeds(run(&server, &format!("{line} -w yaml")));
         assert_contains(&result.error, &["cannot be shown in full: 1"]);

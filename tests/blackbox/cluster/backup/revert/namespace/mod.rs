@@ -332,7 +332,7 @@ fn namespace_whose_owner_is_deleted_waits_for_that_owner() {
         assert_eq!(contents(&server), [WITNESS]);
         printed(
             &server,
-            &format!("revert --key /registry/{TENANT} --to-revision {goal} --yes"),
+            &format!("revert --exact-key /registry/{TENANT} --to-revision {goal} --yes"),
         );
         printed(&server, REVERT);
         assert_eq!(contents(&server), expected);

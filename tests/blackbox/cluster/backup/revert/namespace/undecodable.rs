@@ -41,7 +41,7 @@ fn check(server: &Server, (path, value): (&str, &str), neighbours: &[Neighbour],
     }
     for line in [
         REVERT,
-        &format!("revert --key /registry/{path} --to-revision {goal} --yes"),
+        &format!("revert --exact-key /registry/{path} --to-revision {goal} --yes"),
     ] {
         remove(server, path);
         let mut result = run(server, line);
@@ -87,7 +87,7 @@ fn definition_goes_back_only_together_with_its_newer_objects() {
     }
     let alone = run(
         &server,
-        &format!("revert --key /registry/{DEFINITION} --to-revision 3 --yes"),
+        &format!("revert --exact-key /registry/{DEFINITION} --to-revision 3 --yes"),
     );
     assert_contains(&alone.out, &["may lack the version of current objects"]);
     assert_fails(alone, &["not restored: 1"]);
