@@ -29,7 +29,7 @@ pub struct RoleStatus {
     /// Whether a member runs etcd or an older ringd.
     pub is_mixed: bool,
     pub max_batch_bytes: usize,
-    /// The limits of the member that responded, and why it has no space for a put, if so. 0.2.0 reports neither.
+    /// The limits of the member that responded, and why it has no space for a put, if so.
     pub limits: Vec<MemberLimit>,
     pub shortage: String,
     /// Whether that member refuses linearizable reads, because its keys may be stale.

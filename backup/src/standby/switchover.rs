@@ -262,11 +262,6 @@ impl<'a, C: Connection> Switchover<'a, C> {
             Replicator::attach(self.clusters, &self.prefixes, Takeover::Switchover, Arc::default()).await?;
         self.destination.set(replicator.identity);
         self.epoch.set(Some(replicator.epoch));
-        if !replicator.is_identity_stored() {
-            warn!(
-                "the destination is too old to store a fence ID; no other process can finish or undo this switchover"
-            );
-        }
         Ok(replicator)
     }
 

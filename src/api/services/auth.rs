@@ -78,7 +78,7 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
     hash.map_err(|error| Status::new(Code::Unknown, error.to_string()))
 }
 
-/// Rejects a name whose entry would crash every member that runs ringd 0.3.0 or older.
+/// Rejects a name that is too long for a key of the page file. Only names that come from etcd are stored shortened.
 fn check_name(name: &str) -> Result<(), Status> {
     if name.len() <= KEY_MAX_BYTES {
         Ok(())

@@ -6,9 +6,6 @@ use std::time::Duration;
 /// The most socket reads that a receiver collects for one disk write, even if they are short.
 pub(crate) const RECEIVED_PARTS_MAX: usize = 1024;
 
-/// The most sources in one offer. Leaders up to 0.4.0 list two followers before themselves.
-pub(crate) const SOURCES_MAX: usize = 3;
-
 /// How long a receiver holds an offer before it responds with its progress.
 pub(crate) const OFFER_WAIT: Duration = Duration::from_millis(500);
 /// Interval of the log lines about a transfer's progress.

@@ -154,11 +154,6 @@ impl<'a, C: Connection> Replicator<'a, C> {
         self.outbox.flush().await;
     }
 
-    /// Whether the destination has stored the fence ID, which 0.2.0 does not.
-    pub(super) fn is_identity_stored(&self) -> bool {
-        self.initial.fence_id == self.identity.fence_id
-    }
-
     /// Whether the destination has a lease once it has applied the outbox.
     pub(super) fn has_leases(&self) -> bool {
         !self.leases.borrow().ids().is_empty()

@@ -3,7 +3,7 @@
 use crate::context::LogContext;
 use crate::health::Health;
 use crate::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::mailbox::profile::{Profile, SpaceShortage};
+use crate::mailbox::profile::Profile;
 use crate::membership::Membership;
 use crate::membership::autopilot::{Autopilot, AutopilotAction};
 use crate::membership::conf_change;
@@ -32,9 +32,7 @@ impl Membership {
         if node.conf_state().learners.contains(&node.id()) {
             storage.log_as_learner(space.lacks);
         }
-        // A leader of an older release reads only this flag.
-        let declines_leadership =
-            !may_lead || storage.stall().fails_requests() || space.lacks == Some(SpaceShortage::Disk);
+        let declines_leadership = !may_lead || storage.stall().fails_requests();
         self.autopilot.set_condition(space, declines_leadership);
         node.set_unfit(self.autopilot.unfit_members(&cx.state));
     }

@@ -11,7 +11,6 @@
 //!   to resume from. In the response it has the index, size, format, dictionary memory and position of the page stream
 //!   that follows. Only current members are served.
 
-use crate::limits::snapshots::SOURCES_MAX;
 use crate::limits::transport::URLS_MAX;
 use crate::transport::counters::SnapshotCounters;
 use crate::transport::identity::{NATIVE_PATH, SourceMember};
@@ -65,14 +64,13 @@ pub(crate) trait NativeMessage: Serialize + DeserializeOwned {
 /// The data of the `MsgSnap` in an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
-    /// The leader. Releases up to 0.4.0 also list followers, which the receiver ignores.
-    pub sources: Vec<SourceMember>,
+    /// The leader.
+    pub sources: [SourceMember; 1],
 }
 
 impl NativeMessage for Offer {
     fn is_in_range(&self) -> bool {
-        let has_urls = |source: &SourceMember| (1..=URLS_MAX).contains(&source.urls.len());
-        (1..=SOURCES_MAX).contains(&self.sources.len()) && self.sources.iter().all(has_urls)
+        (1..=URLS_MAX).contains(&self.sources[0].urls.len())
     }
 }
 

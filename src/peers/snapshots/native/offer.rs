@@ -57,7 +57,7 @@ pub(in crate::snapshots) async fn run(peer: &Peer, url: &str, message: Message) 
         id: peer.inner.local.member_id,
         urls: peer.inner.local.peer_urls.iter().take(URLS_MAX).cloned().collect(),
     };
-    let offer = Offer { sources: vec![source] };
+    let offer = Offer { sources: [source] };
     let (mut exchange, mut responded_at, mut logged_at) = (None, Instant::now(), Instant::now());
     let outcome = loop {
         let response = post(peer, url, &mut exchange, &message, &offer).await;
