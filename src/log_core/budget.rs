@@ -26,6 +26,9 @@ const BUDGET_GROWTH_FACTOR: u64 = 16;
 /// Compression dictionaries get a larger part of the memory budget above this size.
 const DICTIONARIES_SMALL_BUDGET_BYTES: usize = 384 << 20;
 
+/// The part of the budget that an index may take if it is already beyond its share.
+const INHERITED_INDEX_EIGHTHS: usize = 7;
+
 /// The memory that the process takes outside a budget of any size.
 const PROCESS_BYTES: u64 = 32 << 20;
 
@@ -58,13 +61,14 @@ impl MemoryBudget {
         self
     }
 
-    /// This budget with room for an index that filled the share of releases up to 0.3.0. That share was the same in
-    /// any container, and each 1000 bytes of it are now charged as `permille` bytes.
+    /// This budget with room for an index of `index_bytes` that grew under a higher limit, if it fits. Such an index
+    /// comes from a larger budget, or from a release that charged less for it.
     #[must_use]
-    pub(crate) fn with_former_index_limit(mut self, permille: usize) -> MemoryBudget {
-        let former = usize::try_from(self.total).unwrap_or(usize::MAX) / 16 * INDEX_SIXTEENTHS;
-        let limit = former.saturating_add((former / 1000).saturating_mul(permille - 1000));
-        self.log_core.index_max = self.log_core.index_max.max(limit);
+    pub(crate) fn with_inherited_index(mut self, index_bytes: usize) -> MemoryBudget {
+        let limit = usize::try_from(self.total).unwrap_or(usize::MAX) / 8 * INHERITED_INDEX_EIGHTHS;
+        if (self.log_core.index_max..limit).contains(&index_bytes) {
+            self.log_core.index_max = limit;
+        }
         self
     }
 
@@ -326,13 +330,12 @@ mod tests {
     }
 
     #[test]
-    fn former_index_limit_ignores_the_container_and_follows_the_charge() {
-        let index_max = |flag: u64, permille: usize| {
-            let budget = MemoryBudget::within(256 << 20, flag << 20, REQUEST);
-            budget.with_former_index_limit(permille).log_core.index_max >> 20
+    fn inherited_index_gets_a_higher_limit_only_if_it_needs_and_fits_that() {
+        let index_max = |index: usize| {
+            let budget = MemoryBudget::new(64 << 20, REQUEST);
+            budget.with_inherited_index(index << 20).log_core.index_max >> 20
         };
-        assert_eq!([0, 64, 208].map(|flag| index_max(flag, 1000)), [88, 44, 143]);
-        assert_eq!(index_max(64, 1200), 52);
+        assert_eq!([43, 44, 55, 56].map(index_max), [44, 56, 56, 44]);
     }
 
     #[test]

@@ -73,12 +73,7 @@ pub(super) fn prepare(
 
 /// Gives the page file of an earlier release, or of a copied directory, the name of etcd's database. Needs the lock.
 pub(super) fn upgrade_layout(paths: &DirectoryConfig) -> Result<(), ConversionError> {
-    let directories = SnapAndWalDirs::new(OsFileSystem, &paths.data, &paths.wal);
-    // A member must start on a full disk too.
-    if let Err(error) = directories.mark_former_index_limit() {
-        tracing::warn!(%error, "failed to record the key index's former limit; using the current one");
-    }
-    directories.upgrade_layout()
+    SnapAndWalDirs::new(OsFileSystem, &paths.data, &paths.wal).upgrade_layout()
 }
 
 fn log_outcome(outcome: &EtcdImportOutcome, quota_bytes: Option<u64>, took: Duration) {

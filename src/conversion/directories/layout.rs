@@ -29,9 +29,6 @@ instead of beginning with an empty store. Do not remove it. `ringctl export` con
 ";
 /// The page file that an operator has replaced under one of its names.
 const REPLACED_FILE: &str = "db.ringd.replaced";
-/// An empty file that shows that a release up to 0.3.0 has run on the directory. The key index then keeps that
-/// release's memory limit.
-pub const FORMER_INDEX_LIMIT_FILE: &str = "former-index-limit";
 /// The two meta pages, which every page file has, and which identify its commit.
 const META_BYTES: u64 = 2 * PAGE_BYTES as u64;
 
@@ -89,17 +86,6 @@ impl SnapAndWalDirs {
         let is_replacement = has_moved || (found.created > old.created && !self.have_same_commit());
         let start = || self.files.read(&database, META_BYTES);
         Ok(is_replacement && matches!(start(), Ok(Some(start)) if is_page_file(&start)))
-    }
-
-    /// Creates [`FORMER_INDEX_LIMIT_FILE`] in layout 1. Call it before [`Self::upgrade_layout`], which leaves no other
-    /// trace of the earlier release.
-    pub fn mark_former_index_limit(&self) -> Result<(), ConversionError> {
-        let marker = self.snap.join(FORMER_INDEX_LIMIT_FILE);
-        if self.database_kind()? != DatabaseKind::Guard || self.page_file()?.is_none() || self.files.exists(&marker)? {
-            return Ok(());
-        }
-        self.files.write(&marker, &[])?;
-        self.files.sync_directory(&self.snap)
     }
 
     /// Gives a directory layout 2, unless it is etcd's or has no page file.

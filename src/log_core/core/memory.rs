@@ -6,12 +6,6 @@ use crate::memory::MemoryUse;
 use ringd_memory::pool::Pool;
 
 impl LogCore {
-    /// Gives the index the limit of releases up to 0.3.0, so that what fitted then still fits. Call it at startup,
-    /// before [`Self::share_memory`]. `is_marked` is whether such a release has run on this directory.
-    pub fn keep_former_index_limit(&mut self, budget: &MemoryBudget, is_marked: bool) {
-        self.storage.keep_former_index_limit(&self.cx.state, budget, is_marked);
-    }
-
     /// Warns if the index leaves no room for writes. Call it at startup, once the index's limit is final.
     pub fn log_index_overflow(&self) {
         self.storage.space().log_index_overflow(&self.cx.state);

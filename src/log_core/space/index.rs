@@ -18,23 +18,6 @@ impl StorageSpaceTracker {
         charged_index_bytes(state, &self.memory) / percent >= self.memory.index_max / 100
     }
 
-    /// Gives the index the limit of releases up to 0.3.0, so that what fitted then still fits. `is_marked` is whether
-    /// such a release has run on this directory. Otherwise only an inherited index that needs the limit gets it, as
-    /// when this member replaces one that had it.
-    pub(crate) fn keep_former_index_limit(&mut self, state: &State, budget: &MemoryBudget, is_marked: bool) {
-        // An index that is 1/16 beyond its limit grew under a higher one, because writes are refused at the limit.
-        // 0.4.0 raised NOSPACE for such an index, so the alarm does not show that it grew here.
-        let is_far_beyond = charged_index_bytes(state, &self.memory) / 17 > self.memory.index_max / 16;
-        if !is_marked && !is_far_beyond && !self.is_index_inherited(state) {
-            return;
-        }
-        let permille = index_permille_of_former(state);
-        let limits = budget.with_former_index_limit(permille).log_core;
-        if is_marked || charged_index_bytes(state, &limits) < limits.index_max {
-            self.former_index_permille = Some(permille);
-        }
-    }
-
     /// Warns if the index leaves no room for writes.
     pub(crate) fn log_index_overflow(&self, state: &State) {
         if let Some(overflow) = self.memory.index_overflow(charged_index_bytes(state, &self.memory)) {
@@ -42,9 +25,11 @@ impl StorageSpaceTracker {
         }
     }
 
-    /// An index that exceeds its limit without the alarm was built under a higher one, as before a restart.
+    /// Whether the index was built under a higher limit, as before a restart. Writes are refused at the limit, so that
+    /// holds for an index that exceeds it without the alarm, or by more than 1/16.
     fn is_index_inherited(&self, state: &State) -> bool {
-        self.is_index_full(state) && !state.alarms().is_raised(AlarmType::Nospace)
+        let is_far_beyond = charged_index_bytes(state, &self.memory) / 17 > self.memory.index_max / 16;
+        is_far_beyond || self.is_index_full(state) && !state.alarms().is_raised(AlarmType::Nospace)
     }
 
     /// Takes the index's limit from `budget`. Returns that budget, adjusted so that the present index still fits.
@@ -56,8 +41,8 @@ impl StorageSpaceTracker {
             self.memory.index_max
         };
         let mut budget = budget.keeping_index(index_bytes, previous_max);
-        if let Some(permille) = self.former_index_permille {
-            budget = budget.with_former_index_limit(permille);
+        if index_bytes < previous_max {
+            budget = budget.with_inherited_index(index_bytes);
         }
         self.memory = budget.log_core;
         budget
@@ -86,15 +71,6 @@ pub(super) fn charged_within(state: &State, index_max: usize) -> usize {
 fn with_room_to_delete(held: usize, state: &State) -> usize {
     let deletion = state.keys().live_keys() * DELETION_BYTES + state.keys().live_key_bytes();
     held.max(held.midpoint(deletion))
-}
-
-/// What the index is charged for each 1000 bytes that releases up to 0.3.0 counted; at least 1000. Those releases
-/// left out the allocator's rounding, the leases' references to their keys, and the room to delete. This function
-/// visits every key.
-fn index_permille_of_former(state: &State) -> usize {
-    let held = index_bytes(state);
-    let former = held - state.lessor().key_bytes() - state.keys().bytes() + state.keys().former_bytes();
-    (with_room_to_delete(held, state) * 1000).div_ceil(former).max(1000)
 }
 
 /// How much of the tombstones that the last compaction kept does not count against a share of `index_max` bytes. They

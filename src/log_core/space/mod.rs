@@ -110,8 +110,6 @@ use ringd_storage::wal;
 pub(crate) struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
     pub memory: MemoryLimits,
-    /// If the index keeps the limit of 0.3.0: what it is charged now for each 1000 bytes that 0.3.0 counted.
-    former_index_permille: Option<usize>,
     pub scopes: LimitScopes,
     alarm: NospaceAlarm,
     disk: FullDisk,
@@ -128,7 +126,6 @@ impl StorageSpaceTracker {
         StorageSpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
-            former_index_permille: None,
             scopes: LimitScopes::default(),
             alarm: NospaceAlarm::new(options.proposal_timeout()),
             disk: FullDisk::default(),

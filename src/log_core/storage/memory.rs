@@ -45,11 +45,6 @@ impl Storage {
             .report(sizes.window.saturating_add(resident.bytes.max(resident.capacity)));
     }
 
-    /// See [`space::StorageSpaceTracker::keep_former_index_limit`].
-    pub(crate) fn keep_former_index_limit(&mut self, state: &State, budget: &MemoryBudget, is_marked: bool) {
-        self.space.keep_former_index_limit(state, budget, is_marked);
-    }
-
     /// Resizes the shares to `budget`, and moves the index and the caches into `pool`. Returns the new shares.
     pub(crate) fn share_memory(&mut self, state: &State, pool: &Pool, budget: &MemoryBudget) -> MemoryLimits {
         let budget = self.space.adopt_budget(state, budget);

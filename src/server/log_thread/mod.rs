@@ -18,7 +18,7 @@ use super::{MainThreadEvent, ServerError};
 use crate::limits::SHUTDOWN_TRANSFER_POLL_INTERVAL;
 use checkpoints::CheckpointThread;
 use ringd_api::core::reads::store::MvccStoreHandle;
-use ringd_conversion::{FORMER_INDEX_LIMIT_FILE, link_old_name};
+use ringd_conversion::link_old_name;
 use ringd_disk::disk::{Disk, DiskError};
 use ringd_flow::BackgroundBudget;
 use ringd_log_core::boot::{self, BootError, BootOptions};
@@ -244,7 +244,6 @@ impl LogThread {
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
         let budget = self.memory.current();
-        core.keep_former_index_limit(&budget, snap.join(FORMER_INDEX_LIMIT_FILE).exists());
         core.share_memory(self.memory.pool(), &budget);
         core.log_index_overflow();
         core.set_wal_buffer(huge_page::buffer());

@@ -4,10 +4,9 @@
 use ringd_proto::etcdserverpb as pb;
 use std::path::Path;
 use support::cgroup::MemoryCgroup;
-use support::exited::ProcessOutput;
 use support::mount::MountedFileSystem;
 use support::server::{Program, Server, bound_to_this_thread};
-use support::{conversion, etcd, incompressible, wait};
+use support::{etcd, incompressible, wait};
 
 const MIB: u64 = 1 << 20;
 const LEASE: i64 = 7;
@@ -343,32 +342,21 @@ fn rounded_keys(numbers: std::ops::Range<usize>) -> impl Iterator<Item = pb::Put
     numbers.map(|number| etcd::put(scattered_key(number, 1010), ""))
 }
 
-#[test]
-fn directory_of_0_3_0_keeps_its_index_limit_until_the_marker_is_deleted() {
-    let mut server = start(None, &["--memory-budget=64MiB"]);
-    assert_eq!(put_all(&server, rounded_keys(0..10_000)), 10_000);
-    assert!(server.stop().success());
-    ProcessOutput::of(conversion::ringctl(&server, &["export", "--for-older-ringd"])).expect(0, &[]);
-    server.restart();
-    server.restart_cleanly();
-    let keys = 10_000 + put_all(&server, rounded_keys(10_000..50_000));
-    assert!((39_000..43_000).contains(&keys), "{keys}");
-    std::fs::remove_file(server.data_directory().join("member/snap/former-index-limit")).expect("a marker");
-    assert!(server.stop().success());
-    server.spawn().expect("a process");
-    wait::until("it is live", || server.http_body("/livez").is_ok());
-    wait::until("the limit is the share", || limits(&server)[0] == 44 * MIB);
-}
-
-/// A member that replaces one of 0.3.0, or is restored from its backup, has no marker.
+/// 0.5.0 marked a directory of 0.3.0 with an empty file. The index gets its limit with or without that.
 #[test]
 fn inherited_index_that_fitted_0_3_0_takes_writes() {
     let mut server = start(None, &["--memory-budget=128MiB"]);
     assert_eq!(put_all(&server, rounded_keys(0..38_000)), 38_000);
     server.set_overrides(&["--memory-budget=64MiB".to_string()]);
     server.restart_cleanly();
-    let keys = 38_000 + put_all(&server, rounded_keys(38_000..50_000));
-    assert!((39_000..43_000).contains(&keys), "{keys}");
+    assert_eq!(put_all(&server, rounded_keys(38_000..39_000)), 1000);
+    let marker = server.data_directory().join("member/snap/former-index-limit");
+    std::fs::write(&marker, []).expect("a marker");
+    server.restart_cleanly();
+    let keys = 39_000 + put_all(&server, rounded_keys(39_000..50_000));
+    assert!((41_000..45_000).contains(&keys), "{keys}");
+    assert_eq!(limits(&server)[0], 56 * MIB);
+    assert!(marker.exists(), "a rollback to 0.5.0 needs it");
 }
 
 #[test]

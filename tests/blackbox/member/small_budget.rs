@@ -165,7 +165,7 @@ fn history_takes_memory_only_once_it_is_read() {
 fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
     const CAUSE: &str = "but its share of --memory-budget is 46137344";
     let mut server = Server::subject_of_fixed_size("256MiB", &[]);
-    let keys: Vec<String> = (0..60_000).map(|number| format!("{number:0>800}")).collect();
+    let keys: Vec<String> = (0..66_000).map(|number| format!("{number:0>800}")).collect();
     block_on(async { put_all(&server.channel().await, &keys, 1).await.expect("puts") });
     let restart_with = |server: &mut Server, budget: &str| {
         assert!(server.stop().success());

@@ -129,19 +129,6 @@ impl KeyIndexTree {
         self.bytes
     }
 
-    /// [`KeyIndexTree::bytes`] as releases up to 0.3.0 counted it, with a header for each allocation in place of the
-    /// allocator's size classes. It visits every key.
-    pub fn former_bytes(&self) -> usize {
-        let mut bytes = self.bytes;
-        self.root().walk(b"", usize::MAX, |entry, _| {
-            // SAFETY: the entry is in the writer's tree, which is not modified while it is borrowed.
-            for size in unsafe { [entry.size(), entry.list().size()] } {
-                bytes = bytes - cost(size) + (size + size_of::<usize>()).next_multiple_of(16);
-            }
-        });
-        bytes
-    }
-
     /// The part of [`KeyIndexTree::bytes`] for the keys of which a compaction has kept only the tombstone, with their
     /// share of the nodes.
     pub fn kept_tombstone_bytes(&self) -> usize {
