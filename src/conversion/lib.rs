@@ -35,7 +35,6 @@ mod snapshot_file;
 mod switch;
 
 pub use checks::{ConfiguredMember, check_stray_database};
-pub use directories::layout::link_old_name;
 pub use directories::{Progress, SnapAndWalDirs, VolumeSpace};
 pub use dry_run::{DryRunOutcome, ImportForecast, SpaceForExport, dry_run};
 pub use error::ConversionError;

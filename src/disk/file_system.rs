@@ -20,8 +20,6 @@ pub struct FileStatus {
     pub device: u64,
     pub inode: u64,
     pub length: u64,
-    /// When the inode was created, if the file system records that.
-    pub created: Option<SystemTime>,
     pub modified: Option<SystemTime>,
 }
 
@@ -37,11 +35,6 @@ pub trait FileSystem: Debug + Send + Sync {
     fn concurrent_disk(&self) -> io::Result<Box<dyn Disk>>;
 
     fn status(&self, path: &Path) -> io::Result<FileStatus>;
-
-    /// Makes `path`, which must not exist, a symbolic link to `target`. Not every file system has such links.
-    fn symlink(&self, _target: &Path, _path: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
 
     /// The bytes that an unprivileged process can still write to the volume of `directory`.
     fn available_bytes(&self, directory: &Path) -> io::Result<u64>;

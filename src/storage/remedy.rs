@@ -10,6 +10,6 @@ pub const REMEDY: &str = "if the file was copied from a running member, copy it 
 /// Like [`REMEDY`], for when only the WAL is corrupt and the page file may be intact.
 pub const WAL_REMEDY: &str = "for a single member, save what is intact with `ringctl salvage DATA-DIR NEW-BACKUP`, or \
                               restore a backup or its last checkpoint (`ringctl snapshot restore \
-                              DATA-DIR/member/snap/db.ringd --data-dir NEW-DIR`); never restore a member of a \
-                              cluster: remove it (`etcdctl member remove`), add it again (`etcdctl member add`) and \
+                              DATA-DIR/member/snap/db --without-wal --data-dir NEW-DIR`); never restore a member of \
+                              a cluster: remove it (`etcdctl member remove`), add it again (`etcdctl member add`) and \
                               start it with an empty directory";

@@ -71,7 +71,7 @@ func corruptFiles(c *cluster) {
 
 // corruptPages overwrites a part of every node and extent, since only the member knows which are in use.
 func corruptPages(c *cluster, m *member) {
-	file, err := os.OpenFile(filepath.Join(m.dataDirectory, "member/snap/db.ringd"), os.O_RDWR, 0)
+	file, err := os.OpenFile(filepath.Join(m.dataDirectory, "member/snap/db"), os.O_RDWR, 0)
 	require.NoError(c.t, err)
 	defer file.Close()
 	content, err := io.ReadAll(file)

@@ -1,6 +1,5 @@
 //! Common calls, as methods of [`Server`], [`Channel`] and [`Stream`]. Those that return no `Result` must succeed.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -64,23 +63,15 @@ impl Server {
         self.http_body("/metrics").expect("metrics")
     }
 
-    /// Removes both names of ringd's page file.
+    /// Removes ringd's page file.
     pub fn remove_page_file(&self) {
-        let path = self.page_file();
-        std::fs::remove_file(&path).expect("a page file");
-        let _ = std::fs::remove_file(path.with_file_name("db.ringd"));
+        std::fs::remove_file(self.page_file()).expect("a page file");
     }
 
-    /// The path of ringd's page file.
+    /// The path of ringd's page file. The directory may be that of an earlier release.
     pub fn page_file(&self) -> PathBuf {
         let [new, old] = ["db", "db.ringd"].map(|name| self.data_directory().join("member/snap").join(name));
-        // The directory may be that of an earlier release.
-        let inode = |path: &PathBuf| path.metadata().ok().map(|found| found.ino());
-        if old.is_file() && !old.is_symlink() && inode(&old) != inode(&new) {
-            old
-        } else {
-            new
-        }
+        if old.is_file() { old } else { new }
     }
 }
 

@@ -85,9 +85,11 @@ pub fn export(server: &mut Server, program: Program) {
     server.set_program(program);
 }
 
-/// Gives a stopped member's directory the layout of releases up to 0.3.0.
-pub fn export_for_older_ringd(server: &Server) {
-    ProcessOutput::of(ringctl(server, &["export", "--for-older-ringd"])).expect(0, &["for ringd 0.3.0"]);
+/// Gives a stopped member's directory the layout of releases up to 0.3.0: a guard file in the page file's place.
+pub fn write_layout_1(server: &Server) {
+    let database = server.page_file();
+    fs::rename(&database, database.with_file_name("db.ringd")).expect("a page file");
+    fs::write(database, format!("{:\0<8192}", "ringd data directory\n")).expect("a guard file");
 }
 
 /// Copies a directory as kubeadm does: file by file, over what is there, and removing nothing.

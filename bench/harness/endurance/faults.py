@@ -127,7 +127,7 @@ def await_clean_pass(member: Supervised) -> None:
 
 
 def corrupt_page_file(_: Deployment, victim: Supervised, fault: Fault) -> None:
-    flip_bits(victim.data / "member/snap/db.ringd", CORRUPTED_BLOCKS, random.Random(fault.seconds))
+    flip_bits(victim.data / "member/snap/db", CORRUPTED_BLOCKS, random.Random(fault.seconds))
     await_clean_pass(victim)
 
 

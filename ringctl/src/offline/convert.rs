@@ -51,11 +51,8 @@ pub(crate) struct ExportArguments {
     #[command(flatten)]
     directory: directory::DataDirFlags,
     /// Version of the etcd that will start on the directory: 3.5, 3.6 or 3.7
-    #[arg(long, value_name = "VERSION", value_parser = etcd_version, required_unless_present = "for_older_ringd")]
-    etcd_version: Option<MinorVersion>,
-    /// Only rename the page file, so that ringd 0.3.0 or older starts on the directory instead
-    #[arg(long, conflicts_with_all = ["etcd_version", "quota_backend_bytes"])]
-    for_older_ringd: bool,
+    #[arg(long, value_name = "VERSION", value_parser = etcd_version)]
+    etcd_version: MinorVersion,
     /// etcd's flag of this name, to warn if the database is near or above it; 0 is etcd's default, 2 GiB
     #[arg(long, allow_negative_numbers = true, value_name = "BYTES",
           value_parser = quota_bytes)]
@@ -199,8 +196,9 @@ fn report_nothing_to_import(flags: &directory::DataDirFlags, directories: &SnapA
 fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
+    let target = arguments.etcd_version;
     if directories.belongs_to_etcd()? {
-        ringd_conversion::check_exported(&directories, arguments.etcd_version.unwrap_or(MinorVersion::ours()))?;
+        ringd_conversion::check_exported(&directories, target)?;
         stderr_line!("{data} is etcd's data directory; nothing to export");
         return Ok(json!({"outcome": "unchanged"}));
     }
@@ -208,11 +206,6 @@ fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
         check_layout(&directory.data)?;
         return Err(DirectoryError::NoPageFile { path: directory.data }.into());
     }
-    let Some(target) = arguments.etcd_version else {
-        directories.downgrade_layout()?;
-        stderr_line!("exported {data} for ringd 0.3.0: the data is in member/snap/db.ringd, and no longer in db");
-        return Ok(json!({"outcome": "renamed"}));
-    };
     let mut disk = ReadOnlyDisk::open()?;
     let mut summary = ringd_conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
     // The way back must not depend on valid settings.

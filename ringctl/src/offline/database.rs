@@ -9,7 +9,6 @@ use super::source::Source;
 use super::{input, replay};
 use crate::progress::Progress;
 use ringd_disk::disk::{Disk, DiskError, OpenMode};
-use ringd_log_core::boot::database::OLD_PAGE_FILE;
 use ringd_proto::ringdpb::StandbyState;
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;
@@ -50,7 +49,11 @@ pub(crate) enum DatabaseError {
     #[error(transparent)]
     Buckets(#[from] BucketError),
     /// The WAL's entries after the checkpoint can't be applied.
-    #[error("{problem}; name {} instead to use its last checkpoint without the WAL", pages.display())]
+    #[error(
+        "{problem}; to use the last checkpoint without the WAL, name a copy of {}, or pass --without-wal to `snapshot \
+         restore`",
+        pages.display()
+    )]
     Replay {
         /// The path of the page file.
         pages: PathBuf,
@@ -98,12 +101,19 @@ enum DatabaseFile {
 }
 
 impl Database {
-    /// Opens the [`Source`] that `path` names, waiting up to `timeout` for a server to release its lock. A page
-    /// file that is named by itself stands for its last checkpoint, whatever the state of its member.
+    /// Opens the [`Source`] that `path` names, waiting up to `timeout` for a server to release its lock.
     pub(super) fn open(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
-        let source = Source::of(path)?;
+        Database::open_source(&Source::of(path)?, operation, timeout)
+    }
+
+    /// Like [`Self::open`]. A [`Source::PageFile`] is read whatever the state of its member.
+    pub(super) fn open_source(
+        source: &Source,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<Database, DatabaseError> {
         let (lock, path) = (source.lock(timeout)?, source.path());
-        if let (Source::Member { .. }, Some(snap)) = (&source, path.parent()) {
+        if let (Source::Member { .. }, Some(snap)) = (source, path.parent()) {
             check_states(snap, operation)?;
         }
         let mut disk = ReadOnlyDisk::open()?;
@@ -115,9 +125,9 @@ impl Database {
         } else {
             let store = PageStore::open(&mut disk, path, Options::new(0..OPERATIONS as u64, SKIP_SECRETS))?;
             let mut later = None;
-            if let Source::Member { wal: Some(wal), .. } = &source {
+            if let Source::Member { wal: Some(wal), .. } = source {
                 later = replay::changes(&store, &mut disk, wal).map_err(|error| DatabaseError::Replay {
-                    pages: path.with_file_name(OLD_PAGE_FILE),
+                    pages: path.to_path_buf(),
                     problem: error.to_string(),
                 })?;
             } else if let Source::Member { .. } = source {
@@ -145,10 +155,14 @@ impl Database {
 
     /// Like [`Self::open`], for a command that takes the file for a backup, which an empty page file must not pass for.
     pub(super) fn open_backup(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
-        let database = Database::open(path, operation, timeout)?;
-        match &database.kind {
-            DatabaseFile::Ringd(data) if data.fields().applied_index == 0 => Err(DatabaseError::Empty(database.path)),
-            _ => Ok(database),
+        Database::open(path, operation, timeout)?.into_backup()
+    }
+
+    /// Fails for a page file that has never had a checkpoint.
+    pub(super) fn into_backup(self) -> Result<Database, DatabaseError> {
+        match &self.kind {
+            DatabaseFile::Ringd(data) if data.fields().applied_index == 0 => Err(DatabaseError::Empty(self.path)),
+            _ => Ok(self),
         }
     }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// A backup, a data directory or its member/snap/db, or ringd's member/snap/db.ringd (its last checkpoint)
+    /// A backup, a data directory, its member/snap/db, or a copy of that file
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Print only this bucket, such as key, lease or members

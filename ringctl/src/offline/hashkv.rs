@@ -19,7 +19,7 @@ const BATCH: usize = 4096;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// A backup, member/snap/db of etcd or ringd, or ringd's member/snap/db.ringd (the state at its last checkpoint)
+    /// A backup, member/snap/db of etcd or ringd, or a copy of it
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Highest revision to hash; 0 for the latest

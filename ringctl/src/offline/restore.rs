@@ -13,10 +13,8 @@ use clap::ArgAction;
 use ringd_config::assembly::RestoredRevision;
 use ringd_config::cluster::{InitialCluster, has_log};
 use ringd_config::{ConfigError, input, values};
-use ringd_conversion::link_old_name;
 use ringd_log_core::boot::backup::{Backup, restore};
 use ringd_log_core::budget::offline_compression;
-use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::backend::EtcdDbImportSummary;
 use ringd_state_machine::state::members::{Member, initial_members};
 use ringd_state_machine::state_table::Operation;
@@ -53,6 +51,9 @@ pub(crate) struct Arguments {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     skip_hash_check: bool,
+    /// Restore only the last checkpoint of ringd's member/snap/db, and lose the later writes in its WAL
+    #[arg(long)]
+    without_wal: bool,
     /// Keep the backup's revision and history, like etcdutl. Otherwise the cluster continues above any revision that
     /// a client can have seen, and compacts
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
@@ -78,7 +79,10 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
     let revision = revision(program, arguments)?;
     let (members, member_id) = cluster(arguments)?;
     // This comes first, so that a mistyped path or a killed pipe leaves no directories behind.
-    let source = Source::of(&arguments.backup)?;
+    let mut source = Source::of(&arguments.backup)?;
+    if arguments.without_wal {
+        source = source.without_wal();
+    }
     let target = RestoreTarget::begin(arguments)?;
     let own_files = open_source(&source, arguments, timeout)?;
     let backup = Backup {
@@ -109,7 +113,6 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
             restore(&mut disk, &backup, |_| {})?
         }
     };
-    link_old_name(&OsFileSystem, &target.member.join("snap"));
     report(&backup, &target.finish()?, &restored);
     if let Some(revision) = recovered.filter(|_| !matches!(source, Source::Member { wal: Some(_), .. })) {
         stderr_line!(
@@ -154,11 +157,10 @@ fn open_source(source: &Source, arguments: &Arguments, timeout: Duration) -> Res
             pages.display()
         )
         .into()),
-        Source::Member { .. } | Source::PageFile(_) => Ok(Some(Database::open_backup(
-            &arguments.backup,
-            Operation::Restore,
-            timeout,
-        )?)),
+        Source::Member { .. } | Source::PageFile(_) => {
+            let database = Database::open_source(source, Operation::Restore, timeout)?;
+            Ok(Some(database.into_backup()?))
+        }
     }
 }
 

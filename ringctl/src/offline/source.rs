@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) enum Source {
     /// A backup, etcd's database, or an unknown file.
     Bbolt(PathBuf),
-    /// The last checkpoint of a page file that is a copy, or is named as `db.ringd`.
+    /// The last checkpoint of a page file that is a copy, or is read without its WAL.
     PageFile(PathBuf),
     /// A member's `db`, which has the path of etcd's database and so stands for all of its data.
     Member {
@@ -46,7 +46,7 @@ impl Source {
         if input::is_copied(path) {
             return Ok(Source::PageFile(path.to_path_buf()));
         }
-        let is_followed = path.is_symlink() && !path.ends_with(OLD_PAGE_FILE) && !path.ends_with("snap/db");
+        let is_followed = path.is_symlink() && !path.ends_with("snap/db");
         let file = if is_followed {
             path.canonicalize()
         } else {
@@ -80,6 +80,14 @@ impl Source {
             .filter_map(|pages| Some(pages.ancestors().nth(2)?.join("wal")));
         let wal = wals.find(|wal| has_log(wal));
         Ok(Source::Member { pages, wal })
+    }
+
+    /// The last checkpoint of a member's page file. Other sources have no WAL anyway.
+    pub(super) fn without_wal(self) -> Source {
+        match self {
+            Source::Member { pages, .. } => Source::PageFile(pages),
+            other => other,
+        }
     }
 
     /// The file to read.

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// The name of the page file, and of etcd's database, in `member/snap`.
 pub const PAGE_FILE: &str = "db";
-/// The page file's name up to 0.3.0, and during a conversion. Otherwise it is a hard link to [`PAGE_FILE`].
+/// The page file's name during a conversion, and in the directories of earlier releases until startup converts them.
 pub const OLD_PAGE_FILE: &str = "db.ringd";
 /// The first line of the guard file, which keeps etcd out while the page file has its old name.
 pub const GUARD_MARK: &str = "ringd data directory\n";
@@ -66,18 +66,6 @@ pub fn is_foreign(start: &[u8]) -> bool {
 /// Whether the `names` in `member/snap` show that ringd has used the directory, whatever has become of its page file.
 pub fn has_files_of_ringd(names: &[String]) -> bool {
     wal::NewestSegmentFile::is_among(names) || names.iter().any(|name| name == OLD_PAGE_FILE)
-}
-
-/// Durably removes the page file's second name. This must precede the file's replacement, or else the next startup
-/// could take the previous file for one that an operator has put back.
-pub(crate) fn unlink_old_name<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
-    let path = snap.join(OLD_PAGE_FILE);
-    match disk.call(Operation::Remove { path }) {
-        Err(error) if error.is_not_found() => Ok(()),
-        removed => removed
-            .and_then(|_| disk.call(Operation::SyncDirectory { path: snap.into() }))
-            .map(drop),
-    }
 }
 
 /// A file's first page, and its length.

@@ -5,7 +5,7 @@
 
 pub use super::database::PAGE_FILE;
 
-use super::database::{DatabaseKind, OLD_PAGE_FILE};
+use super::database::DatabaseKind;
 use super::{BootError, BootOptions};
 use crate::checkpoint::log_warnings;
 use crate::consensus::replica::ReplicaError;
@@ -61,7 +61,7 @@ pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wa
 }
 
 pub(super) fn wal_lost(data: &Path, problem: String) -> BootError {
-    let pages = snap_directory(data).join(OLD_PAGE_FILE);
+    let pages = snap_directory(data).join(PAGE_FILE);
     BootError::WalLost { problem, pages }
 }
 

@@ -49,8 +49,8 @@ pub enum BootError {
         "{problem}; refusing to start without acknowledged writes. Check --wal-dir and that its volume is mounted. If \
          the WAL is lost: for a member of a cluster, remove it (`etcdctl member remove`), add it again (`etcdctl \
          member add`) and start it with an empty directory; for a single member, restore a backup, or recover the \
-         last checkpoint with `ringctl snapshot restore {pages} --data-dir NEW-DIR`; `ringctl salvage DATA-DIR \
-         NEW-BACKUP` also keeps what is left of the WAL"
+         last checkpoint with `ringctl snapshot restore {pages} --without-wal --data-dir NEW-DIR`; `ringctl salvage \
+         DATA-DIR NEW-BACKUP` also keeps what is left of the WAL"
     )]
     WalLost {
         /// A description of the missing data.

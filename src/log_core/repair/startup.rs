@@ -3,7 +3,7 @@
 //! anything.
 
 use super::{LostState, lost_term};
-use crate::boot::database::{DatabaseKind, has_files_of_ringd, unlink_old_name};
+use crate::boot::database::{DatabaseKind, has_files_of_ringd};
 use crate::boot::directory::{CORRUPT_FILE, INSTALLING_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
 use crate::boot::{BootError, BootOptions, applied, pairing};
 use crate::consensus::position::EntryIndexAndTerm;
@@ -188,7 +188,6 @@ pub fn prepare<D: Disk>(disk: &mut D, boot: &mut BootOptions, plan: RepairPlan) 
         RepairPlan::SkipRetainedEntries => boot.replica.catchup_entries = 0,
         RepairPlan::ReplayEverything => empty_page_file(disk, boot)?,
         RepairPlan::FetchState(lost) => {
-            unlink_old_name(disk, &snap)?;
             // The WAL may already continue this snapshot, and then no longer fits the previous page file.
             if rename_if_present(disk, snap.join(INSTALLING_FILE), snap.join(PAGE_FILE))? {
                 disk.call(Operation::SyncDirectory { path: snap })?;
@@ -249,7 +248,6 @@ fn replace_wal<D: Disk>(
 /// Replaces the page file by an empty one.
 fn empty_page_file<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
-    unlink_old_name(disk, &snap)?;
     rename_if_present(disk, snap.join(INSTALLING_FILE), snap.join(PAGE_FILE))?;
     set_page_file_aside(disk, &snap)?;
     let file = PageStore::create(disk, &snap.join(PAGE_FILE), boot.pages.clone())?.file();

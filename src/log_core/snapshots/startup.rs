@@ -3,7 +3,6 @@
 //! `snapshots::install` lists the steps. Startup performs the last two: it restarts the WAL from the
 //! snapshot, and renames the snapshot's page file over the old one.
 
-use crate::boot::database::unlink_old_name;
 use crate::boot::directory::{
     EMPTY_PAGE_FILE, INSTALLING_FILE, PAGE_FILE, RECEIVED_FILE, SNAPSHOT_FILE, snap_directory,
 };
@@ -43,7 +42,6 @@ pub(crate) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), Bo
     if boot.repair.replaces_corrupt {
         set_page_file_aside(disk, &snap)?;
     }
-    unlink_old_name(disk, &snap)?;
     rename_durably(disk, &path, &snap.join(PAGE_FILE))?;
     tracing::info!(index = applied.position.index, "applied snapshot");
     Ok(())

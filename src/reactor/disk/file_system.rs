@@ -67,13 +67,8 @@ impl FileSystem for OsFileSystem {
             device: found.dev(),
             inode: found.ino(),
             length: found.len(),
-            created: found.created().ok(),
             modified: found.modified().ok(),
         })
-    }
-
-    fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        std::os::unix::fs::symlink(target, path)
     }
 
     fn available_bytes(&self, directory: &Path) -> io::Result<u64> {

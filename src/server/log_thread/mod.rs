@@ -18,7 +18,6 @@ use super::{MainThreadEvent, ServerError};
 use crate::limits::SHUTDOWN_TRANSFER_POLL_INTERVAL;
 use checkpoints::CheckpointThread;
 use ringd_api::core::reads::store::MvccStoreHandle;
-use ringd_conversion::link_old_name;
 use ringd_disk::disk::{Disk, DiskError};
 use ringd_flow::BackgroundBudget;
 use ringd_log_core::boot::{self, BootError, BootOptions};
@@ -31,7 +30,7 @@ use ringd_log_core::repair::{self, RepairPlan};
 use ringd_reactor::activity::ThreadActivity;
 use ringd_reactor::allocator::{self, WorkBurstEndDetector};
 use ringd_reactor::cpu_shortage::CpuShortageMeter;
-use ringd_reactor::disk::{DiskOptions, OsFileSystem};
+use ringd_reactor::disk::DiskOptions;
 use ringd_reactor::limits::{BURST_BYTES, BURST_POLL_INTERVAL};
 use ringd_reactor::log::{DiskIoDriverKind, LogReactor};
 use ringd_reactor::{Doorbell, huge_page, roles, stall, time_slice};
@@ -239,8 +238,6 @@ impl LogThread {
             time_slice::set(time_slice::SHORTEST);
         }
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
-        let snap = boot::directory::snap_directory(&self.boot.data_directory);
-        link_old_name(&OsFileSystem, &snap);
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
         let budget = self.memory.current();

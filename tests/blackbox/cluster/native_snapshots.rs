@@ -110,12 +110,10 @@ fn resumed_at(member: &Server) -> Vec<u64> {
 /// The disk space of the files next to a member's page file, whose own first checkpoint allocates a reserve.
 fn snap_bytes(member: &Server) -> u64 {
     let files = fs::read_dir(member.data_directory().join("member/snap")).expect("a directory");
-    (files
-        .flatten()
-        .filter(|file| file.file_name() != "db" && file.file_name() != "db.ringd"))
-    .filter_map(|file| file.metadata().ok())
-    .map(|file| file.blocks() * 512)
-    .sum()
+    (files.flatten().filter(|file| file.file_name() != "db"))
+        .filter_map(|file| file.metadata().ok())
+        .map(|file| file.blocks() * 512)
+        .sum()
 }
 
 #[test]

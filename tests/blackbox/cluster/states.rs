@@ -31,7 +31,7 @@ pub fn assert_offline_commands(member: &Server, is_allowed: impl Fn(Operation) -
         (Operation::Salvage, format!("salvage {data} {new}/salvaged")),
         (
             Operation::Salvage,
-            format!("salvage {data}/member/snap/db.ringd {new}/named --wal-dir {data}/member/wal"),
+            format!("salvage {data}/member/snap/db {new}/named --wal-dir {data}/member/wal"),
         ),
         (
             Operation::Restore,
@@ -136,7 +136,7 @@ fn rule_52_export_of_a_member_that_installs_a_snapshot_keeps_the_entries_after_i
     cluster.members[1].put("before", "the snapshot");
     cluster.members[1].stop();
     let snap = cluster.members[1].data_directory().join("member/snap");
-    let snapshot = fs::read(snap.join("db.ringd")).expect("a page file");
+    let snapshot = fs::read(snap.join("db")).expect("a page file");
     cluster.members[1].restart();
     cluster.members[2].stop();
     for number in 0..100 {

@@ -26,7 +26,10 @@ fn expect_refusal(server: &Server, expected: &[&str]) {
     let before = contents(&data.join("member/snap"));
     let exited = ProcessOutput::of(server.command(Program::Ringd));
     exited.expect(1, expected);
-    let restore = format!("ringctl snapshot restore {}/member/snap/db.ringd", data.display());
+    let restore = format!(
+        "ringctl snapshot restore {}/member/snap/db --without-wal",
+        data.display()
+    );
     exited.expect(1, &[&restore, "--wal-dir", "etcdctl member remove"]);
     assert_eq!(contents(&data.join("member/snap")), before);
 }
@@ -187,7 +190,9 @@ fn missing_wal_does_not_hide_a_corrupt_page_file() {
             fs::remove_file(path).expect("the file is removed");
         }
     }
-    fs::write(member.join("snap/db.ringd"), [0; 16384]).expect("a blank page file");
+    let mut pages = fs::read(server.page_file()).expect("the page file");
+    pages[32..].fill(0);
+    fs::write(server.page_file(), pages).expect("a page file of which only the start is left");
     ProcessOutput::of(server.command(Program::Ringd)).expect(1, &["snap/db", "meta page"]);
 }
 

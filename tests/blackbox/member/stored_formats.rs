@@ -230,6 +230,7 @@ fn check_fixture(fixture: &Path) -> u32 {
     server.spawn().expect("startup");
     wait_until_ready(&server);
     assert_recorded_responses(&server, fixture);
+    assert!(data.join("member/snap/db.ringd").symlink_metadata().is_err());
     if format == 1 {
         compression::wait_for_log(&server, 0, MIGRATION_FINISHED);
     }

@@ -239,12 +239,7 @@ fn list_grows_and_shrinks_and_removed_members_return() {
     pods.start(1..2, 3);
     pods.await_voters(3);
     for pod in 1..3 {
-        assert!(
-            pods.0[pod]
-                .data_directory()
-                .join("member.removed/snap/db.ringd")
-                .exists()
-        );
+        assert!(pods.0[pod].data_directory().join("member.removed/snap/db").exists());
         pods.ringctl(pod, &["get", "load"]).expect(0, &["value"]);
     }
 }

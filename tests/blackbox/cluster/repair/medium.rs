@@ -78,7 +78,7 @@ fn every_error_of_the_medium_begins_a_repair() {
 
         // The guard file of an earlier release holds no data.
         cluster.members[1].stop();
-        support::conversion::export_for_older_ringd(&cluster.members[1]);
+        support::conversion::write_layout_1(&cluster.members[1]);
         mount.fail_reads(&file, BadSector::At(0), libc::ENODATA);
         cluster.members[1].restart();
     });

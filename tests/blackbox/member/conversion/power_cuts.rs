@@ -187,14 +187,6 @@ fn tree(disk: &FaultyDisk) -> Tree {
     let mut pending = vec![PathBuf::from(DATA)];
     while let Some(path) = pending.pop() {
         let inode = volume.resolve(&path).expect("a listed path");
-        // The page file's second name is optional, and every startup recreates it.
-        if path.ends_with("db.ringd")
-            && volume
-                .resolve(&path.with_file_name("db"))
-                .is_ok_and(|other| other == inode)
-        {
-            continue;
-        }
         pending.extend(
             volume
                 .directory(inode)

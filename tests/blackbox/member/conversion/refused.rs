@@ -304,7 +304,7 @@ fn empty_database_beside_the_page_file_is_refused_until_it_is_removed() {
     join.args(["--initial-cluster-state=existing", "--initial-cluster", &members]);
     ProcessOutput::of(join).expect(1, &["cannot fetch cluster info"]);
     let (database, expected) = (member_path(&server, "snap/db"), ["remove this empty member/snap/db"]);
-    support::conversion::export_for_older_ringd(&server);
+    support::conversion::write_layout_1(&server);
     fs::copy(member_path(&joiner, "snap/db"), &database).expect("a file");
     expect_import_fails(&server, &expected);
     ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7"])).expect(1, &expected);

@@ -214,19 +214,19 @@ fn separate_wal_directory_and_linked_snap_directory_keep_owner_and_mode() {
             .ok()
     };
     let wanted = ownership(snap.join("db"));
-    let expect_ownership = |name: &str| {
-        let found = [snap.join("db"), snap.join(name), wal.join(FIRST_SEGMENT)].map(ownership);
-        assert_eq!(found, [wanted; 3]);
+    let expect_ownership = || {
+        let found = [snap.join("db"), wal.join(FIRST_SEGMENT)].map(ownership);
+        assert_eq!(found, [wanted; 2]);
     };
     import(&server, &[]).expect(1, &["member/wal holds no WAL", "--wal-dir"]);
     import(&server, &[&flag]).expect(0, &[text(&wal.join("saved-1-etcd"))]);
-    expect_ownership("db.ringd");
+    expect_ownership();
     restart_as(&mut server, Program::Ringd);
     put_keys(&server, 20..30, 100);
     server.kill();
     ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7"])).expect(1, &["the WAL is missing"]);
     ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7", &flag])).expect(0, &[]);
-    expect_ownership("db");
+    expect_ownership();
     restart_as(&mut server, Program::Reference);
     assert_eq!(count_keys(&server), 30);
 }

@@ -1,4 +1,4 @@
-//! `cp member/snap/db` as a backup, and what scripts do to the page file's two names.
+//! `cp member/snap/db` as a backup, and the two names that earlier releases gave the page file.
 
 use super::{command, etcdutl, expect_same, fill, refuses, ringctl, text};
 use std::fs;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use support::bump::restored;
 use support::cli::ringctl_path;
 use support::cluster::Cluster;
-use support::conversion::export_for_older_ringd;
+use support::conversion::write_layout_1;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
 use support::{block_on, bump, etcd, incompressible, wait};
@@ -212,17 +212,21 @@ fn torn_copy_is_restored_as_one_commit_or_refused() {
     assert!(codes.contains(&Some(0)) && codes.contains(&Some(1)), "{codes:?}");
 }
 
+/// 0.4.0 left `db.ringd` as a symbolic link, and 0.5.0 as a hard link. `copy.db` lacks the last write.
 #[test]
-fn member_keeps_its_data_whatever_became_of_the_link() {
+fn member_keeps_its_data_whatever_became_of_the_link_of_an_earlier_release() {
     let mut server = Server::start(Program::Ringd, &[]);
-    let has_one_file = "test ! -L db; test db -ef db.ringd; test $(stat -c %h db) = 2";
     for (script, is_replaced) in [
+        (":", false),
+        (": >former-index-limit", false),
         ("cd ../..; cp -r member copy; rm -r member; mv copy member", false),
-        ("cd ../..; cp -rL member copy; rm -r member; mv copy member", false),
         ("cp db.ringd ../saved; : >db; cp ../saved db.ringd", false),
-        ("rm db.ringd", false),
         ("rm db.ringd; : >db.ringd", false),
         ("ln -sf db db.ringd", false),
+        (
+            "ln -sf db db.ringd; cd ../..; cp -rL member copy; rm -r member; mv copy member",
+            false,
+        ),
         ("rm db", false),
         ("tar cf ../tar db.ringd; rm db db.ringd; tar xf ../tar", false),
         ("cp -a db.ringd ../kept; rm db db.ringd; mv ../kept db.ringd", false),
@@ -231,38 +235,39 @@ fn member_keeps_its_data_whatever_became_of_the_link() {
             true,
         ),
         ("ln -sf ../saved db.ringd", false),
-        ("rm db.ringd; mv db db.ringd", false),
-        ("rm db.ringd; mv db db.ringd; ln -s db.ringd db", false),
+        ("rm db; ln -s db.ringd db", false),
         ("cp db.ringd ../saved; : >db; mv ../saved db.ringd", true),
         ("mv ../../../copy.db db.ringd", true),
+        ("mv ../../../copy.db db", true),
     ] {
         copy_database(&server);
         let revision = server.put("key", script);
         server.stop();
-        run_script(&server, script);
+        run_script(&server, &format!("cp db ../../../latest.db; ln db db.ringd; {script}"));
         ringctl(&["verify", "--data-dir", text(&server.data_directory())]);
         server.restart();
         assert_eq!(server.put("key", "later"), revision + 1, "{script}");
-        run_script(&server, has_one_file);
+        run_script(
+            &server,
+            "test ! -L db; test ! -L db.ringd; test ! -e db.ringd; test $(stat -c %h db) = 1",
+        );
         let replaced = server.page_file().with_extension("ringd.replaced");
+        let latest = fs::read(server.data_directory().with_file_name("latest.db")).expect("a copy");
+        assert!(
+            fs::read(&replaced).ok() != Some(latest),
+            "{script}: the earlier checkpoint is used"
+        );
         assert_eq!(fs::remove_file(replaced).is_ok(), is_replaced, "{script}");
     }
 }
 
-/// `scripts/soak upgrade` starts the older release itself.
 #[test]
-fn export_for_an_older_ringd_can_be_repeated_and_startup_undoes_it() {
+fn startup_converts_layout_1() {
     let mut server = Server::start(Program::Ringd, &[]);
     let revision = server.put("key", "value");
     server.stop();
-    copy_database(&server);
-    for _ in 0..2 {
-        export_for_older_ringd(&server);
-        run_script(
-            &server,
-            "test ! -L db.ringd; cmp db.ringd ../../../copy.db; grep -q 'start ringd' db",
-        );
-    }
+    write_layout_1(&server);
     server.restart();
     await_revision_in_copy(&server, revision);
+    run_script(&server, "test ! -e db.ringd");
 }

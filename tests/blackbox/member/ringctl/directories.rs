@@ -25,7 +25,7 @@ fn inspection_commands_leave_a_directory_unchanged() {
     let mut server = Server::start(Program::Ringd, &[]);
     let revision = fill(&server);
     let data = server.data_directory();
-    let page_file = data.join("member/snap/db.ringd");
+    let page_file = data.join("member/snap/db");
     let of_directory = |verb| [verb, "--data-dir", text(&data), "--timeout=100ms"];
     for verb in ["verify", "dump-logs", "defrag"] {
         refuses(&of_directory(verb), 1, &["locked by another process", "--timeout"]);
@@ -116,7 +116,7 @@ fn defrag_shrinks_the_page_file_and_keeps_its_data() {
     assert!(server.stop().success());
     let data = server.data_directory();
     let length = || {
-        let page_file = fs::metadata(data.join("member/snap/db.ringd"));
+        let page_file = fs::metadata(data.join("member/snap/db"));
         page_file.expect("the page file").len()
     };
     let (before, held) = (length(), (VALUES as u64 - 2) << 20);

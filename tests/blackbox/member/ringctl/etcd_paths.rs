@@ -102,15 +102,14 @@ fn commands_include_the_wal_of_a_killed_member() {
     fill(&server);
     server.stop();
     // Going back to this page file makes sure that the later writes are only in the WAL.
-    let pages = database(&server).with_file_name("db.ringd");
-    fs::copy(pages, server.data_directory().with_file_name("checkpoint")).expect("a copy");
+    fs::copy(database(&server), server.data_directory().with_file_name("checkpoint")).expect("a copy");
     server.restart();
     write_after_the_checkpoint(&server);
     expect_commands_read_all_data(&mut server, |server| {
         server.kill();
-        let pages = database(server).with_file_name("db.ringd");
-        fs::copy(server.data_directory().with_file_name("checkpoint"), &pages).expect("a copy");
-        assert_ne!(status(&pages)[0], status(&database(server))[0]);
+        let checkpoint = server.data_directory().with_file_name("checkpoint");
+        fs::copy(&checkpoint, database(server)).expect("a copy");
+        assert_ne!(status(&checkpoint)[0], status(&database(server))[0]);
     });
 }
 
@@ -120,7 +119,7 @@ fn guard_file_without_its_data_is_explained() {
     server.put("a", "1");
     server.stop();
     let (path, data) = (database(&server), server.data_directory());
-    support::conversion::export_for_older_ringd(&server);
+    support::conversion::write_layout_1(&server);
     let copy = data.with_file_name("copy.db");
     fs::copy(&path, &copy).expect("a copy");
     for verb in [&["snapshot", "status"][..], &["hashkv"], &["dump-db"]] {

@@ -11,9 +11,17 @@ use support::{block_on, etcd, users};
 /// Restores the page file of `lost`, expects `revision` to be reported, and starts the result.
 fn restore(lost: &Server, revision: i64, flags: &[&str]) -> Server {
     let mut restored = Server::prepare(Program::Ringd, &[]);
-    let (pages, data) = (lost.page_file().with_extension("ringd"), restored.data_directory());
+    let pages = lost.page_file();
+    let data = restored.data_directory();
     let before = contents(&lost.data_directory());
-    let arguments = ["snapshot", "restore", text(&pages), "--data-dir", text(&data)];
+    let arguments = [
+        "snapshot",
+        "restore",
+        text(&pages),
+        "--without-wal",
+        "--data-dir",
+        text(&data),
+    ];
     let exited = ProcessOutput::of(command(&[&arguments, flags].concat()));
     exited.expect(0, &[&format!("recovered revision {revision},")]);
     assert_eq!(contents(&lost.data_directory()), before);
@@ -63,9 +71,23 @@ fn page_file_is_restored_at_its_last_checkpoint() {
     let offset = large_value_offset(&bytes);
     bytes[offset] ^= 1;
     fs::write(&pages, bytes).expect("the page file is changed");
-    let old_name = pages.with_extension("ringd");
-    refuses(&arguments(text(&old_name)), 1, &["db.ringd", "checksum"]);
+    let without_wal = [&arguments(text(&pages))[..], &["--without-wal"]].concat();
+    refuses(&without_wal, 1, &["snap/db", "checksum"]);
     assert!(!target.exists());
+}
+
+#[test]
+fn restore_without_wal_ignores_the_writes_after_the_checkpoint() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    let stored = server.put("key", "stored");
+    server.stop();
+    let checkpoint = fs::read(server.page_file()).expect("the page file");
+    server.restart();
+    server.put("key", "only in the WAL");
+    server.kill();
+    fs::write(server.page_file(), checkpoint).expect("the checkpoints are undone");
+    let restored = restore(&server, stored, &["--keep-revisions"]);
+    assert_eq!(restored.put("key", "later"), stored + 1);
 }
 
 #[test]
@@ -76,7 +98,7 @@ fn page_file_without_a_checkpoint_is_not_taken_for_a_backup() {
     let data = server.data_directory();
     refuses(&["verify", "--data-dir", text(&data)], 1, &["the WAL is missing"]);
     let [copy, target] = ["copy.db", "target"].map(|name| data.with_file_name(name));
-    fs::copy(server.page_file().with_extension("ringd"), &copy).expect("a copy");
+    fs::copy(server.page_file(), &copy).expect("a copy");
     for arguments in [
         &["restore", text(&copy), "--skip-hash-check", "--data-dir", text(&target)][..],
         &["convert", text(&copy), text(&target)],

@@ -5,7 +5,7 @@ put victim precious
 ETCDCTL_ENDPOINTS=$URL eventually has victim precious
 systemctl restart ringd
 # A checkpoint may move the value's page from memory, and so leave a corrupt copy unused.
-rots() { corrupt precious m3/data/member/snap/db.ringd || true; ringctl alarm list | grep CORRUPT; }
+rots() { corrupt precious m3/data/member/snap/db || true; ringctl alarm list | grep CORRUPT; }
 eventually rots
 check 'The CORRUPT alarm refuses writes' "$ID, started, $NAME"
 eventually prints 'corrupt cluster' ringctl put refused write
