@@ -17,7 +17,6 @@ pub mod interval;
 pub mod json;
 pub mod limits;
 mod normalize;
-pub mod otlp;
 pub mod plain;
 pub mod schema;
 pub mod texts;

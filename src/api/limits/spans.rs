@@ -4,8 +4,6 @@
 pub const SPANS_MAILBOX: usize = 2048;
 /// A serve core wakes the exporter before its next poll whenever it has queued this many spans.
 pub const SPANS_PER_WAKEUP: usize = SPANS_MAILBOX / 8;
-/// The size at which an export request is full. A collector with a low message size limit would refuse larger ones.
-pub const SPANS_REQUEST_BYTES: usize = 48 << 10;
 /// The maximum length of a span's trace state.
 pub const SPAN_STATE_BYTES_MAX: usize = 512;
 /// The maximum length of a span's error message.

@@ -2,35 +2,36 @@
 
 use std::{
     net::SocketAddr,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    os::unix::net::UnixListener,
+    path::Path,
+    sync::{Arc, Mutex},
     thread,
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use h2::{RecvStream, server::SendResponse};
+use http::{HeaderMap, Request, Response};
+use opentelemetry_proto::tonic::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::ResourceSpans};
 use prost::Message;
-use ringd_proto::otlp::{
-    EXPORT, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, ResourceSpans,
-};
 use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use support::block_on;
 
+const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+
 #[derive(Default)]
-struct ConnectionCounts {
-    accepted: AtomicUsize,
-    closed: AtomicUsize,
+struct Exports {
+    /// The headers of each request, accepted or not.
+    headers: Vec<HeaderMap>,
+    accepted: Vec<ResourceSpans>,
+    is_next_unavailable: bool,
 }
 
 /// A collector that stores the spans it receives. Until it listens, connections are refused.
 pub struct MockTraceCollector {
     socket: Socket,
-    received: Arc<Mutex<Vec<ResourceSpans>>>,
-    connections: Arc<ConnectionCounts>,
-    response: ExportTraceServiceResponse,
+    exports: Arc<Mutex<Exports>>,
 }
 
 impl MockTraceCollector {
@@ -41,9 +42,7 @@ impl MockTraceCollector {
         socket.bind(&any.into()).expect("a port");
         Self {
             socket,
-            received: Arc::default(),
-            connections: Arc::default(),
-            response: ExportTraceServiceResponse::default(),
+            exports: Arc::default(),
         }
     }
 
@@ -53,14 +52,10 @@ impl MockTraceCollector {
         collector
     }
 
-    /// Answers every request with a partial success that rejects this many spans.
-    pub fn rejecting(rejected_spans: i64) -> Self {
-        let mut collector = Self::unreachable();
-        collector.response.partial_success = Some(ExportTracePartialSuccess {
-            rejected_spans,
-            ..Default::default()
-        });
-        collector.listen();
+    /// Responds to the first request with UNAVAILABLE.
+    pub fn unavailable_once() -> Self {
+        let collector = Self::start();
+        collector.exports.lock().expect("no panic").is_next_unavailable = true;
         collector
     }
 
@@ -76,10 +71,28 @@ impl MockTraceCollector {
         self.socket.listen(16).expect("it listens");
         self.socket.set_nonblocking(true).expect("it does not block");
         let socket = self.socket.try_clone().expect("a second handle");
-        let (received, connections) = (self.received.clone(), self.connections.clone());
-        let length = (self.response.encoded_len() as u32).to_be_bytes();
-        let response = [&[0], &length[..], &self.response.encode_to_vec()].concat();
-        thread::spawn(move || block_on(serve(socket, received, connections, response.into())));
+        let exports = self.exports.clone();
+        let accept = async move {
+            let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
+            while let Ok((connection, _)) = listener.accept().await {
+                tokio::spawn(serve(connection, exports.clone()));
+            }
+        };
+        thread::spawn(move || block_on(accept));
+    }
+
+    /// Like [`Self::listen`], on a Unix socket.
+    pub fn listen_at(&self, path: &Path) {
+        let socket = UnixListener::bind(path).expect("a socket");
+        socket.set_nonblocking(true).expect("it does not block");
+        let exports = self.exports.clone();
+        let accept = async move {
+            let listener = tokio::net::UnixListener::from_std(socket).expect("a listener");
+            while let Ok((connection, _)) = listener.accept().await {
+                tokio::spawn(serve(connection, exports.clone()));
+            }
+        };
+        thread::spawn(move || block_on(accept));
     }
 
     pub fn address(&self) -> String {
@@ -87,58 +100,48 @@ impl MockTraceCollector {
         address.as_socket().expect("of TCP").to_string()
     }
 
-    /// The number of connections accepted so far.
-    pub fn connections(&self) -> usize {
-        self.connections.accepted.load(Ordering::Relaxed)
+    /// The headers of the requests so far.
+    pub fn headers(&self) -> Vec<HeaderMap> {
+        self.exports.lock().expect("no panic").headers.clone()
     }
 
-    pub fn has_open_connection(&self) -> bool {
-        self.connections.closed.load(Ordering::Relaxed) < self.connections()
-    }
-
-    /// The spans received so far.
+    /// The spans accepted so far.
     pub fn received(&self) -> Vec<ResourceSpans> {
-        self.received.lock().expect("no panic").clone()
+        self.exports.lock().expect("no panic").accepted.clone()
     }
 }
 
-async fn serve(
-    socket: Socket,
-    received: Arc<Mutex<Vec<ResourceSpans>>>,
-    connections: Arc<ConnectionCounts>,
-    response: Bytes,
-) {
-    let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
-    loop {
-        let (connection, _) = listener.accept().await.expect("a connection");
-        connections.accepted.fetch_add(1, Ordering::Relaxed);
-        let (received, connections, response) = (received.clone(), connections.clone(), response.clone());
-        tokio::spawn(async move {
-            let mut connection = h2::server::handshake(connection).await.expect("HTTP/2");
-            // A client may disconnect as soon as it has its response.
-            while let Some(Ok((request, mut responder))) = connection.accept().await {
-                let (received, response) = (received.clone(), response.clone());
-                tokio::spawn(async move {
-                    assert_eq!(request.uri().path(), EXPORT);
-                    let mut body = request.into_body();
-                    let mut message = Vec::new();
-                    while let Some(part) = body.data().await {
-                        let part = part.expect("a part");
-                        body.flow_control().release_capacity(part.len()).expect("a window");
-                        message.extend_from_slice(&part);
-                    }
-                    let request = ExportTraceServiceRequest::decode(&message[5..]).expect("spans");
-                    received.lock().expect("no panic").extend(request.resource_spans);
-                    let head = Response::builder().header("content-type", "application/grpc");
-                    let mut stream = responder
-                        .send_response(head.body(()).expect("a head"), false)
-                        .expect("an responder");
-                    stream.send_data(response, false).expect("a message");
-                    let status = [("grpc-status".parse().expect("a name"), "0".parse().expect("a value"))];
-                    stream.send_trailers(HeaderMap::from_iter(status)).expect("trailers");
-                });
-            }
-            connections.closed.fetch_add(1, Ordering::Relaxed);
-        });
+async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, exports: Arc<Mutex<Exports>>) {
+    let mut connection = h2::server::handshake(socket).await.expect("HTTP/2");
+    // A client may disconnect as soon as it has its response.
+    while let Some(Ok((request, responder))) = connection.accept().await {
+        tokio::spawn(export(request, responder, exports.clone()));
     }
+}
+
+async fn export(request: Request<RecvStream>, mut responder: SendResponse<Bytes>, exports: Arc<Mutex<Exports>>) {
+    let (head, mut body) = request.into_parts();
+    assert_eq!(head.uri.path(), EXPORT);
+    let mut frame = Vec::new();
+    while let Some(part) = body.data().await {
+        let part = part.expect("a part");
+        body.flow_control().release_capacity(part.len()).expect("a window");
+        frame.extend_from_slice(&part);
+    }
+    let request = ExportTraceServiceRequest::decode(&frame[5..]).expect("spans");
+
+    let mut exports = exports.lock().expect("no panic");
+    exports.headers.push(head.headers);
+    let response = Response::builder().header("content-type", "application/grpc");
+    if std::mem::take(&mut exports.is_next_unavailable) {
+        let response = response.header("grpc-status", "14").body(()).expect("a head");
+        responder.send_response(response, true).expect("a response");
+        return;
+    }
+    exports.accepted.extend(request.resource_spans);
+    let response = response.body(()).expect("a head");
+    let mut stream = responder.send_response(response, false).expect("a response");
+    stream.send_data(Bytes::from_static(&[0; 5]), false).expect("a message");
+    let status = [("grpc-status".parse().expect("a name"), "0".parse().expect("a value"))];
+    stream.send_trailers(HeaderMap::from_iter(status)).expect("trailers");
 }
