@@ -1,5 +1,5 @@
-//! Blocking connections with a deadline, for threads without a reactor: those of startup, the span exporter and the
-//! gateway. A serve core or the log core must not use them.
+//! Blocking connections with a deadline, for threads without a reactor: those of startup and the gateway. A serve core
+//! or the log core must not use them.
 
 use crate::lookup;
 use crate::socket::connect_any;
@@ -8,7 +8,6 @@ use ringd_tls::TlsContext;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
-use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
@@ -28,10 +27,10 @@ pub struct DeadlineSocket {
 
 impl Connection {
     /// Connects to the first reachable address of `address`, waiting at most `dial_timeout`. `deadline` applies to the
-    /// name lookup and to all later I/O. With `security` the connection uses TLS, and offers `protocols` through ALPN.
+    /// name lookup and to all later I/O. With `security` the connection uses TLS.
     pub fn dial(
         address: &NetAddress,
-        (security, protocols): (Option<&TlsContext>, &[&str]),
+        security: Option<&TlsContext>,
         dial_timeout: Duration,
         deadline: Instant,
     ) -> io::Result<Connection> {
@@ -40,26 +39,8 @@ impl Connection {
         let Some(security) = security else {
             return Ok(Connection::Plain(stream));
         };
-        let session = security.connect(address.host(), protocols).map_err(io::Error::other)?;
+        let session = security.connect(address.host(), &[]).map_err(io::Error::other)?;
         Ok(Connection::Tls(Box::new(StreamOwned::new(session, stream))))
-    }
-
-    /// Whether the socket has unread bytes, has ended or has failed. Does not block.
-    pub fn has_input(&self) -> bool {
-        let socket = match self {
-            Connection::Plain(stream) => &stream.socket,
-            Connection::Tls(tls) => &tls.sock.socket,
-        };
-        let peeked = socket.recv_with_flags(&mut [MaybeUninit::uninit()], libc::MSG_PEEK | libc::MSG_DONTWAIT);
-        !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
-
-    /// Replaces the connection's I/O deadline.
-    pub fn set_deadline(&mut self, deadline: Instant) {
-        match self {
-            Connection::Plain(stream) => stream.deadline = deadline,
-            Connection::Tls(tls) => tls.sock.deadline = deadline,
-        }
     }
 }
 
@@ -165,7 +146,7 @@ mod tests {
         assert!(DeadlineSocket::connect(&addresses[..1], dial_timeout, deadline).is_err());
         let port = listener.local_addr().unwrap().port();
         let host = "localhost".to_string();
-        Connection::dial(&NetAddress::Tcp { host, port }, (None, &[]), dial_timeout, deadline).unwrap();
+        Connection::dial(&NetAddress::Tcp { host, port }, None, dial_timeout, deadline).unwrap();
     }
 
     #[test]

@@ -1,14 +1,12 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::unary_call::{CallError, CallTimeouts, UnaryClient};
+use crate::limits::client::DISCOVERY_RESPONSE_BYTES_MAX;
+use ringd_client::proto::{KeyValue, PutRequest, RangeRequest};
+use ringd_client::{Client, Request, TlsOptions};
 use ringd_config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
-use ringd_config::urls::{self, Url};
+use ringd_config::urls::{self, NetAddress, Url};
 use ringd_config::{Config, ConfigError, MemberConfig};
-use ringd_proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-};
-use ringd_proto::mvccpb::KeyValue;
 use ringd_reactor::limits::client::RESOLVE_TIMEOUT;
 use ringd_reactor::lookup;
 use ringd_reactor::lookup::dns::{Resolver, SrvRecord};
@@ -16,6 +14,7 @@ use ringd_tls::{TlsContext, TlsError};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
 
 /// The backoff between attempts to reach a discovery service starts at 2 s and doubles this many times. Same as etcd.
 const DISCOVERY_BACKOFF_DOUBLINGS: u32 = 7;
@@ -36,6 +35,10 @@ pub enum DiscoveryError {
     InvalidCluster(#[from] ConfigError),
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error("discovery: {0}")]
+    Client(ringd_client::Error),
+    #[error("discovery: failed to start the client: {0}")]
+    Runtime(std::io::Error),
     #[error("discovery: invalid peer URL")]
     InvalidUrl,
     #[error("discovery: size key not found")]
@@ -92,8 +95,8 @@ fn srv_members(local: &MemberConfig, scheme: &str, targets: &[SrvRecord]) -> Res
     };
     let lookups: Vec<_> = targets.iter().map(start).collect();
     let own = local.advertise_peer_urls.iter();
-    let own = own.filter_map(|url| match urls::NetAddress::for_dial(url) {
-        Ok(urls::NetAddress::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
+    let own = own.filter_map(|url| match NetAddress::for_dial(url) {
+        Ok(NetAddress::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
         _ => None,
     });
     let own: Vec<SocketAddr> = own.flatten().collect();
@@ -131,10 +134,10 @@ fn srv_members(local: &MemberConfig, scheme: &str, targets: &[SrvRecord]) -> Res
 struct DiscoveryClient<'a> {
     registry: &'a DiscoveryService,
     security: Arc<TlsContext>,
-    /// Index of the endpoint to try first.
-    endpoint: usize,
-    /// The auth token, once logged in.
-    auth_token: Option<String>,
+    /// The client of the last request, unless that failed.
+    client: Option<Client>,
+    /// Runs on the calling thread, and only during a request.
+    runtime: Runtime,
 }
 
 /// Registers this member under `id`, and waits until all initial members have registered.
@@ -143,22 +146,18 @@ pub(super) fn from_registry(
     registry: &DiscoveryService,
     id: u64,
 ) -> Result<InitialCluster, DiscoveryError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let mut client = DiscoveryClient {
         registry,
         security: TlsContext::open(&registry.tls)?,
-        endpoint: 0,
-        auth_token: None,
+        client: None,
+        runtime: runtime.map_err(DiscoveryError::Runtime)?,
     };
     let own = format!("{}/{id:x}", client.members());
     client.initial_members(&own)?;
     let urls = local.advertise_peer_urls.iter();
     let entries: Vec<String> = urls.map(|url| format!("{}={url}", local.name)).collect();
-    let put = PutRequest {
-        key: own.clone().into(),
-        value: entries.join(",").into(),
-        ..Default::default()
-    };
-    client.request::<PutResponse>("/etcdserverpb.KV/Put", &put);
+    client.request(PutRequest::new(&own, entries.join(",")))?;
     tracing::info!("member-key" = own, "register member itself successfully");
     loop {
         if let Some(initial_members) = client.initial_members(&own)? {
@@ -179,64 +178,55 @@ impl DiscoveryClient<'_> {
         format!("{}/members", self.prefix())
     }
 
-    /// Sends a request, retrying over all endpoints with exponential backoff until one responds.
-    fn request<R: prost::Message + Default>(&mut self, path: &str, request: &impl prost::Message) -> R {
-        let patience = CallTimeouts {
-            dial: self.registry.dial_timeout,
-            request: self.registry.request_timeout,
-        };
-        for attempt in 1u32.. {
-            let endpoints = &self.registry.endpoints;
-            for _ in 0..endpoints.len() {
-                let endpoint = &endpoints[self.endpoint % endpoints.len()];
-                match self.request_at(endpoint, path, request, patience) {
-                    Ok(response) => return response,
-                    Err(error) => self.warn(&error),
-                }
-                // The token may have expired, and logging in again is cheap.
-                self.auth_token = None;
-                self.endpoint += 1;
+    /// Sends a request until it succeeds, with exponential backoff. Only an invalid configuration is an error.
+    fn request<R: Request + Clone>(&mut self, request: R) -> Result<R::Response, DiscoveryError> {
+        let mut doublings = 0;
+        loop {
+            match self.attempt(request.clone()) {
+                Ok(response) => return Ok(response),
+                Err(error @ ringd_client::Error::Config(_)) => return Err(DiscoveryError::Client(error)),
+                Err(error) => tracing::warn!(
+                    "discovery-token" = self.registry.token,
+                    "discovery request failed: {error}"
+                ),
             }
-            let pause = Duration::from_secs(2 << (attempt - 1).min(DISCOVERY_BACKOFF_DOUBLINGS));
+            let pause = Duration::from_secs(2 << doublings);
             tracing::warn!(?pause, "retry connecting to discovery service");
             std::thread::sleep(pause);
+            doublings = DISCOVERY_BACKOFF_DOUBLINGS.min(doublings + 1);
         }
-        unreachable!("retries until a request succeeds")
     }
 
-    /// Sends a request to one discovery endpoint, logging in first if `--discovery-user` is set.
-    fn request_at<R: prost::Message + Default>(
-        &mut self,
-        endpoint: &Url,
-        path: &str,
-        request: &impl prost::Message,
-        patience: CallTimeouts,
-    ) -> Result<R, CallError> {
-        let security = endpoint.uses_tls().then_some(&*self.security);
-        let mut client = UnaryClient::new(endpoint.address.clone(), security, patience);
-        if let (None, Some((name, password))) = (&self.auth_token, &self.registry.user) {
-            let (name, password) = (name.clone(), password.clone());
-            let request = AuthenticateRequest { name, password };
-            let response: AuthenticateResponse = client.call(None, "/etcdserverpb.Auth/Authenticate", &request)?;
-            self.auth_token = Some(response.token);
-        }
-        client.call(self.auth_token.as_deref(), path, request)
+    /// A failure discards the client, so that the next attempt has the current certificate files.
+    fn attempt<R: Request>(&mut self, request: R) -> ringd_client::Result<R::Response> {
+        let client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        let response = self.runtime.block_on(client.call(request))?;
+        self.client = Some(client);
+        Ok(response)
     }
 
-    fn warn(&self, error: &CallError) {
-        tracing::warn!(
-            "discovery-token" = self.registry.token,
-            "discovery request failed: {error}"
-        );
+    fn connect(&self) -> ringd_client::Result<Client> {
+        let registry = self.registry;
+        let mut builder = Client::builder(registry.endpoints.iter().map(client_endpoint))
+            .resolver(|host, port| Box::pin(lookup::addresses(host.to_string(), port)))
+            .dial_timeout(registry.dial_timeout)
+            .timeout(registry.request_timeout)
+            .max_receive_bytes(DISCOVERY_RESPONSE_BYTES_MAX);
+        if registry.endpoints.iter().any(Url::uses_tls) {
+            // The server's own configuration judges certificates as etcd does, and follows `--tls-min-version`.
+            let config = self.security.client_config();
+            let config = config.map_err(|error| ringd_client::Error::Config(error.to_string()))?;
+            builder = builder.tls(TlsOptions::from_rustls(config));
+        }
+        if let Some((name, password)) = &registry.user {
+            builder = builder.user(name, password);
+        }
+        self.runtime.block_on(builder.connect())
     }
 
     /// The expected size of the initial cluster.
     fn size(&mut self) -> Result<usize, DiscoveryError> {
-        let request = RangeRequest {
-            key: format!("{}/_config/size", self.prefix()).into(),
-            ..Default::default()
-        };
-        let found: RangeResponse = self.request("/etcdserverpb.KV/Range", &request);
+        let found = self.request(RangeRequest::key(format!("{}/_config/size", self.prefix())))?;
         let size = found.kvs.first().ok_or(DiscoveryError::NoSize)?;
         let size = std::str::from_utf8(&size.value).ok().and_then(|size| size.parse().ok());
         size.filter(|size| *size > 0).ok_or(DiscoveryError::InvalidSize)
@@ -246,13 +236,7 @@ impl DiscoveryClient<'_> {
     /// without this member.
     fn initial_members(&mut self, own: &str) -> Result<Option<Vec<String>>, DiscoveryError> {
         let size = self.size()?;
-        let prefix = self.members();
-        let request = RangeRequest {
-            key: format!("{prefix}/").into(),
-            range_end: format!("{prefix}0").into(),
-            ..Default::default()
-        };
-        let found: RangeResponse = self.request("/etcdserverpb.KV/Range", &request);
+        let found = self.request(RangeRequest::prefix(format!("{}/", self.members())))?;
         let initial_members = first_registrations(found.kvs, size);
         let is_among = initial_members.iter().any(|(key, _)| key == own);
         if !is_among && initial_members.len() == size {
@@ -261,6 +245,17 @@ impl DiscoveryClient<'_> {
         let is_complete = initial_members.len() == size;
         Ok(is_complete.then(|| initial_members.into_iter().map(|(_, value)| value).collect()))
     }
+}
+
+/// An endpoint as the client reads it, which knows neither the names of ports nor escapes.
+fn client_endpoint(url: &Url) -> String {
+    let scheme = match (&url.address, url.uses_tls()) {
+        (NetAddress::Tcp { .. }, false) => "http",
+        (NetAddress::Tcp { .. }, true) => "https",
+        (NetAddress::Unix(_), false) => "unix",
+        (NetAddress::Unix(_), true) => "unixs",
+    };
+    format!("{scheme}://{}", url.address)
 }
 
 /// The key and value of the first `size` member registrations at the discovery service.
@@ -275,6 +270,7 @@ fn first_registrations(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringd_config::cluster::Discovery;
     use ringd_config::parse;
     use ringd_reactor::lookup::dns::fixtures::serve;
 
@@ -317,6 +313,25 @@ mod tests {
             error.contains("error querying DNS SRV records for _etcd-server-other"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn client_gets_each_form_of_endpoint_with_its_scheme() {
+        for (endpoint, is_insecure, expected) in [
+            ("a:http", true, "http://a:80"),
+            ("[::1]:1", false, "https://[::1]:1"),
+            ("http://a:1/path", false, "http://a:1"),
+            ("unix:///run/a%20b", true, "unix:///run/a b"),
+            ("unix:a:1", false, "unixs://a:1"),
+        ] {
+            let endpoints = format!("--discovery-endpoints={endpoint}");
+            let transport = format!("--discovery-insecure-transport={is_insecure}");
+            let config = config(&["--discovery-token=x", &endpoints, &transport]);
+            let Some(Discovery::DiscoveryService(registry)) = config.bootstrap.discovery else {
+                panic!("{endpoint}");
+            };
+            assert_eq!(client_endpoint(&registry.endpoints[0]), expected);
+        }
     }
 
     #[test]

@@ -46,7 +46,6 @@ mod spans;
 pub mod systemd;
 pub mod tcp_gateway;
 mod thread_stats;
-mod unary_call;
 mod watchdog;
 
 use crate::limits::BOOT_DECODERS_MAX;

@@ -125,7 +125,8 @@ impl TlsContext {
         ClientConnection::new(Arc::new(config), name)
     }
 
-    fn client_config(&self) -> Result<Arc<ClientConfig>, Error> {
+    /// The configuration for outgoing connections, with the current content of the files.
+    pub fn client_config(&self) -> Result<Arc<ClientConfig>, Error> {
         let mut state = self.state();
         if let Some(config) = &state.client_config {
             return Ok(config.clone());

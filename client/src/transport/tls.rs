@@ -32,12 +32,22 @@ pub struct TlsOptions {
     read_file: Option<ReadFile>,
     server_name: Option<String>,
     skips_verification: bool,
+    prebuilt: Option<Arc<ClientConfig>>,
 }
 
 impl TlsOptions {
     /// Trusts the system's CAs, and presents no client certificate.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Uses this configuration, except for its ALPN protocols. Of the other options only
+    /// [`server_name`](Self::server_name) applies.
+    pub fn from_rustls(config: Arc<ClientConfig>) -> Self {
+        Self {
+            prebuilt: Some(config),
+            ..Self::default()
+        }
     }
 
     /// Trusts the CAs in this PEM text instead of the system's. Further calls add more.
@@ -106,6 +116,17 @@ impl TlsOptions {
     }
 
     fn build(&self) -> Result<Arc<ClientConfig>> {
+        let mut config = match &self.prebuilt {
+            Some(config) => ClientConfig::clone(config),
+            None => self.config_from_pem()?,
+        };
+        // No server selects the second. It tells ringd that this client checks an endpoint's health itself, and so may
+        // connect to a member that is not ready.
+        config.alpn_protocols = vec![b"h2".to_vec(), b"ringd-client".to_vec()];
+        Ok(Arc::new(config))
+    }
+
+    fn config_from_pem(&self) -> Result<ClientConfig> {
         let provider = Arc::new(crypto::aws_lc_rs::default_provider());
         let trust = if self.skips_verification {
             None
@@ -120,17 +141,13 @@ impl TlsOptions {
                 trust,
                 provider: provider.clone(),
             }));
-        let mut config = match &self.identity {
+        Ok(match &self.identity {
             None => builder.with_no_client_auth(),
             Some([chain, key]) => {
                 let identity = SingleCertAndKey::from(identity(chain, key, &provider)?);
                 builder.with_client_cert_resolver(Arc::new(identity))
             }
-        };
-        // No server selects the second. It tells ringd that this client checks an endpoint's health itself, and so may
-        // connect to a member that is not ready.
-        config.alpn_protocols = vec![b"h2".to_vec(), b"ringd-client".to_vec()];
-        Ok(Arc::new(config))
+        })
     }
 
     fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<TrustedRoots> {

@@ -78,7 +78,7 @@ impl StartupClient {
         let address = NetAddress::for_dial(url).map_err(StartupRequestError::InvalidUrl)?;
         let security = uses_tls(url).then_some(&*self.security);
         let deadline = Instant::now() + request.timeout;
-        let mut connection = Connection::dial(&address, (security, &[]), request.timeout, deadline)?;
+        let mut connection = Connection::dial(&address, security, request.timeout, deadline)?;
         connection.write_all(request.encode(&address.authority()).as_bytes())?;
         Ok(read_response(&mut connection, request.body_max)?)
     }

@@ -145,12 +145,7 @@ fn discover(config: &GatewayConfig, resolver: &Resolver) -> io::Result<Vec<Endpo
     if !config.is_discovery_insecure {
         let security = TlsContext::open(&tls_settings(config)).map_err(io::Error::other)?;
         found.retain(|Endpoint { address, .. }| {
-            let dialed = Connection::dial(
-                address,
-                (Some(&security), &[]),
-                DIAL_TIMEOUT,
-                Instant::now() + DIAL_TIMEOUT,
-            );
+            let dialed = Connection::dial(address, Some(&security), DIAL_TIMEOUT, Instant::now() + DIAL_TIMEOUT);
             // The flush completes the handshake.
             let verified = dialed.and_then(|mut connection| connection.flush());
             if let Err(error) = &verified {
