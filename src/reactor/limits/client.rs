@@ -4,8 +4,6 @@ use std::time::Duration;
 
 /// The largest DNS response over UDP.
 pub(crate) const DNS_MESSAGE_BYTES_MAX: usize = 4096;
-/// Maximum labels and compression pointers in one DNS name.
-pub(crate) const DNS_JUMPS_MAX: usize = 128;
 
 /// How long a dial or a certificate check waits for a DNS lookup.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

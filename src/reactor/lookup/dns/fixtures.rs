@@ -3,33 +3,23 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use simple_dns::{ResourceRecord, rdata::SRV};
 
 /// A response with these SRV records, each given as priority, weight, port and host.
-pub(super) fn answer(question: &[u8], records: &[(u16, u16, u16, &str)], flags: u16) -> Vec<u8> {
-    let mut out = question[..2].to_vec();
-    for number in [RESPONSE | flags, 1, records.len() as u16, 0, 0] {
-        out.extend_from_slice(&number.to_be_bytes());
+pub(super) fn answer(question: &[u8], records: &[TestRecord], flags: PacketFlag) -> Vec<u8> {
+    let mut response = Packet::parse(question).unwrap().into_reply();
+    response.set_flags(flags);
+    for &(priority, weight, port, host) in records {
+        let data = RData::SRV(SRV {
+            priority,
+            weight,
+            port,
+            target: Name::new(host).unwrap(),
+        });
+        let name = response.questions[0].qname.clone();
+        response.answers.push(ResourceRecord::new(name, CLASS::IN, 0, data));
     }
-    out.extend_from_slice(&question[HEADER..]);
-    for (priority, weight, port, host) in records {
-        // The record's name is a pointer to the name in the question.
-        out.extend_from_slice(&[192, HEADER as u8]);
-        for number in [SRV, INTERNET, 0, 0] {
-            out.extend_from_slice(&number.to_be_bytes());
-        }
-        let mut data = Vec::new();
-        for number in [priority, weight, port] {
-            data.extend_from_slice(&number.to_be_bytes());
-        }
-        for label in host.split('.') {
-            data.push(label.len() as u8);
-            data.extend_from_slice(label.as_bytes());
-        }
-        data.push(0);
-        out.extend_from_slice(&(data.len() as u16).to_be_bytes());
-        out.extend(data);
-    }
-    out
+    response.build_bytes_vec_compressed().unwrap()
 }
 
 /// Priority, weight, port and host.
@@ -42,11 +32,13 @@ pub fn serve(known: Vec<(&'static str, Vec<TestRecord>)>) -> SocketAddr {
     std::thread::spawn(move || {
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-            let queried = name(&buffer[..length], HEADER).unwrap().0;
+            let mut reply = Packet::parse(&buffer[..length]).unwrap().into_reply();
+            *reply.rcode_mut() = RCODE::NameError;
+            let queried = reply.questions[0].qname.to_string();
             let found = known.iter().find(|(name, _)| *name == queried);
             let out = match found {
-                Some((_, records)) => answer(&buffer[..length], records, 0),
-                None => answer(&buffer[..length], &[], 3),
+                Some((_, records)) => answer(&buffer[..length], records, PacketFlag::empty()),
+                None => reply.build_bytes_vec().unwrap(),
             };
             // Send an unrelated datagram first.
             socket.send_to(&[0; 12], from).unwrap();

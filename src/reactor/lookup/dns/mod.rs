@@ -1,11 +1,13 @@
 //! A blocking DNS client for SRV and PTR records (RFC 1035, RFC 2782).
 //!
 //! The C library resolves names to addresses. It has no call for SRV records, and returns only one PTR record.
-//! Responses are untrusted input, read within bounds.
+//! `simple_dns` encodes and parses the messages.
 
-use crate::limits::client::{DNS_JUMPS_MAX, DNS_MESSAGE_BYTES_MAX};
+use crate::limits::client::DNS_MESSAGE_BYTES_MAX;
 use crate::socket::connect_any;
 use ringd_config::urls::literal_address;
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use socket2::Socket;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -16,20 +18,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the DNS client tries all name servers, unless resolv.conf says otherwise.
 const DNS_ATTEMPTS: u32 = 2;
 
-/// DNS record type codes, and the class IN.
-const PTR: u16 = 12;
-const SRV: u16 = 33;
-const INTERNET: u16 = 1;
-/// Bits of the header's flags field.
-const RESPONSE: u16 = 0x8000;
-const TRUNCATED: u16 = 0x0200;
-const RECURSION_DESIRED: u16 = 0x0100;
-const CODE: u16 = 0x000f;
-/// The length of a DNS message's header, which precedes the question.
-const HEADER: usize = 12;
-
 /// An SRV record. Also holds the target of a PTR record, with all numbers 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SrvRecord {
     /// Targets with a lower number are preferred.
     pub priority: u16,
@@ -60,8 +50,8 @@ pub enum DnsError {
 /// Why a name server has given no usable response.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerFailure {
-    #[error("server returned RCODE {0}")]
-    Code(u16),
+    #[error("server returned RCODE {0:?}")]
+    Code(RCODE),
     #[error("truncated response")]
     Truncated,
     #[error(transparent)]
@@ -135,13 +125,13 @@ impl Resolver {
 
     /// The names in all PTR records of an address. Fails if there are none.
     pub(super) fn names_of(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
-        let found = self.records(&reverse_name(address), PTR)?;
+        let found = self.records(&reverse_name(address), TYPE::PTR)?;
         Ok(found.into_iter().map(|record| record.host).collect())
     }
 
     /// The SRV records of a name, ordered by priority and weight. Fails if there are none.
     pub fn srv_records(&self, name: &str) -> Result<Vec<SrvRecord>, DnsError> {
-        let found = self.names(name).into_iter().map(|name| self.records(&name, SRV));
+        let found = self.names(name).into_iter().map(|name| self.records(&name, TYPE::SRV));
         let mut problem = DnsError::NoServers;
         for records in found {
             match records {
@@ -170,13 +160,13 @@ impl Resolver {
         names
     }
 
-    fn records(&self, name: &str, kind: u16) -> Result<Vec<SrvRecord>, DnsError> {
+    fn records(&self, name: &str, kind: TYPE) -> Result<Vec<SrvRecord>, DnsError> {
         let mut last = DnsError::NoServers;
         for _ in 0..self.attempts {
             for &server in &self.servers {
                 let failure = match self.query(server, name, kind) {
                     Ok(DnsResponse::Records(records)) if !records.is_empty() => return Ok(records),
-                    Ok(DnsResponse::Records(_) | DnsResponse::Code(3)) => {
+                    Ok(DnsResponse::Records(_) | DnsResponse::Code(RCODE::NameError)) => {
                         return Err(DnsError::NoSuchHost { name: name.to_string() });
                     }
                     Ok(DnsResponse::Code(code)) => ServerFailure::Code(code),
@@ -190,7 +180,7 @@ impl Resolver {
         Err(last)
     }
 
-    fn query(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<DnsResponse> {
+    fn query(&self, server: SocketAddr, name: &str, kind: TYPE) -> io::Result<DnsResponse> {
         let id = rand::random();
         let question = question(id, name, kind).ok_or_else(|| io::Error::other("not a valid DNS name"))?;
         if !self.is_tcp_only {
@@ -219,7 +209,7 @@ fn reverse_name(address: IpAddr) -> String {
 enum DnsResponse {
     Records(Vec<SrvRecord>),
     Truncated,
-    Code(u16),
+    Code(RCODE),
 }
 
 fn time_left(deadline: Instant) -> io::Result<Option<Duration>> {
@@ -276,90 +266,65 @@ fn fill(socket: &mut Socket, mut buffer: &mut [u8], deadline: Instant) -> io::Re
     Ok(())
 }
 
-fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    for number in [id, RECURSION_DESIRED, 1, 0, 0, 0] {
-        out.extend_from_slice(&number.to_be_bytes());
+fn question(id: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
+    // The library would skip an empty label, and so ask for another name.
+    if name.trim_end_matches('.').split('.').any(str::is_empty) {
+        return None;
     }
-    for label in name.trim_end_matches('.').split('.') {
-        let length = u8::try_from(label.len())
-            .ok()
-            .filter(|length| (1..64).contains(length))?;
-        out.push(length);
-        out.extend_from_slice(label.as_bytes());
-    }
-    out.push(0);
-    for number in [kind, INTERNET] {
-        out.extend_from_slice(&number.to_be_bytes());
-    }
-    (out.len() < 300).then_some(out)
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions = vec![Question::new(
+        Name::new(name).ok()?,
+        kind.into(),
+        CLASS::IN.into(),
+        false,
+    )];
+    query.build_bytes_vec().ok()
 }
 
 /// Parses a response. Returns `None` if it is malformed or does not match the question.
 fn read(message: &[u8], question: &[u8]) -> Option<DnsResponse> {
-    let number = |at: usize| Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]));
-    let flags = number(2)?;
-    if message[..2] != question[..2] || flags & RESPONSE == 0 {
+    let query = Packet::parse(question).ok()?;
+    // The header is read first, because a truncated message may end within a record.
+    if header_buffer::id(message).ok()? != query.id()
+        || !header_buffer::has_flags(message, PacketFlag::RESPONSE).ok()?
+    {
         return None;
     }
-    if flags & CODE != 0 {
-        return Some(DnsResponse::Code(flags & CODE));
+    let code = header_buffer::rcode(message).ok()?;
+    if code != RCODE::NoError {
+        return Some(DnsResponse::Code(code));
     }
-    if flags & TRUNCATED != 0 {
+    if header_buffer::has_flags(message, PacketFlag::TRUNCATION).ok()? {
         return Some(DnsResponse::Truncated);
     }
+    let response = Packet::parse(message).ok()?;
     // PTR records affect access control, so the response has to repeat the DNS question, not just its ID.
-    let mut at = question.len();
-    if number(4)? != 1 || !message.get(HEADER..at)?.eq_ignore_ascii_case(&question[HEADER..]) {
+    let asked = query.questions.first()?;
+    let repeated = response.questions.first()?;
+    if repeated.qname != asked.qname || repeated.qtype != asked.qtype || repeated.qclass != asked.qclass {
         return None;
     }
-    let wanted = number(at - 4)?;
-    let mut records = Vec::new();
-    for _ in 0..number(6)? {
-        at = name(message, at)?.1;
-        let (kind, data) = (number(at)?, at + 10);
-        if kind == wanted && kind == PTR {
-            records.push(SrvRecord {
-                priority: 0,
-                weight: 0,
-                port: 0,
-                host: name(message, data)?.0,
-            });
-        } else if kind == wanted {
-            records.push(SrvRecord {
-                priority: number(data)?,
-                weight: number(data + 2)?,
-                port: number(data + 4)?,
-                host: name(message, data + 6)?.0,
-            });
-        }
-        at = data + usize::from(number(at + 8)?);
-    }
+    let answers = response.answers.iter().filter(|answer| answer.match_qtype(asked.qtype));
+    let mut records: Vec<_> = answers.filter_map(|answer| record(&answer.rdata)).collect();
     records.sort_by_key(|record| (record.priority, u16::MAX - record.weight));
     Some(DnsResponse::Records(records))
 }
 
-/// Parses the possibly compressed name at offset `at`. Returns it and the offset after it.
-fn name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let mut labels: Vec<String> = Vec::new();
-    let mut end = None;
-    for _ in 0..DNS_JUMPS_MAX {
-        let length = *message.get(at)?;
-        match length {
-            0 => return Some((labels.join("."), end.unwrap_or(at + 1))),
-            1..64 => {
-                let label = message.get(at + 1..at + 1 + usize::from(length))?;
-                labels.push(String::from_utf8_lossy(label).into_owned());
-                at += 1 + usize::from(length);
-            }
-            192.. => {
-                end.get_or_insert(at + 2);
-                at = usize::from(length & 63) << 8 | usize::from(*message.get(at + 1)?);
-            }
-            _ => return None,
-        }
+fn record(data: &RData<'_>) -> Option<SrvRecord> {
+    match data {
+        RData::SRV(service) => Some(SrvRecord {
+            priority: service.priority,
+            weight: service.weight,
+            port: service.port,
+            host: service.target.to_string(),
+        }),
+        RData::PTR(pointer) => Some(SrvRecord {
+            host: pointer.0.to_string(),
+            ..SrvRecord::default()
+        }),
+        _ => None,
     }
-    None
 }
 
 #[cfg(any(test, feature = "testing"))]
@@ -385,7 +350,7 @@ mod tests {
                 .to_string()
                 .contains("no such host")
         );
-        assert!(resolver.srv_records("a..b").is_err());
+        assert!(resolver.srv_records("_etcd-server._tcp..example").is_err());
     }
 
     #[test]
@@ -401,13 +366,13 @@ mod tests {
         std::thread::spawn(move || {
             let mut buffer = [0; 512];
             let (length, from) = socket.recv_from(&mut buffer).unwrap();
-            socket
-                .send_to(&answer(&buffer[..length], &[], TRUNCATED), from)
-                .unwrap();
+            let mut truncated = answer(&buffer[..length], &[(0, 0, 7, "a.example")], PacketFlag::TRUNCATION);
+            truncated.pop();
+            socket.send_to(&truncated, from).unwrap();
             let (mut stream, _) = listener.accept().unwrap();
             let mut question = vec![0; length + 2];
             stream.read_exact(&mut question).unwrap();
-            let out = answer(&question[2..], &[(0, 0, 7, "a.example")], 0);
+            let out = answer(&question[2..], &[(0, 0, 7, "a.example")], PacketFlag::empty());
             stream.write_all(&(out.len() as u16).to_be_bytes()).unwrap();
             stream.write_all(&out).unwrap();
         });
@@ -446,9 +411,27 @@ mod tests {
     }
 
     #[test]
+    fn ptr_response_yields_the_names_of_its_ptr_records() {
+        let question = question(7, "1.0.0.127.in-addr.arpa", TYPE::PTR).unwrap();
+        let with_srv = answer(&question, &[(0, 0, 7, "other.example")], PacketFlag::empty());
+        let mut response = Packet::parse(&with_srv).unwrap();
+        for host in ["a.example", "b.example"] {
+            let mut pointer = response.answers[0].clone();
+            pointer.rdata = RData::PTR(Name::new(host).unwrap().into());
+            response.answers.push(pointer);
+        }
+        let message = response.build_bytes_vec_compressed().unwrap();
+        let Some(DnsResponse::Records(records)) = read(&message, &question) else {
+            panic!("no records");
+        };
+        let hosts = Vec::from_iter(records.iter().map(|record| &record.host));
+        assert_eq!(hosts, ["a.example", "b.example"]);
+    }
+
+    #[test]
     fn malformed_responses_are_rejected() {
-        let question = question(7, "a.example", SRV).unwrap();
-        let whole = answer(&question, &[(0, 0, 7, "b.example")], 0);
+        let question = question(7, "a.example", TYPE::SRV).unwrap();
+        let whole = answer(&question, &[(0, 0, 7, "b.example")], PacketFlag::empty());
         assert!(matches!(read(&whole, &question), Some(DnsResponse::Records(_))));
         for length in 0..whole.len() {
             assert!(
@@ -460,7 +443,11 @@ mod tests {
         let at = question.len();
         looping[at..at + 2].copy_from_slice(&[192, at as u8]);
         assert_eq!(read(&looping, &question), None);
-        for (id, name, kind) in [(8, "a.example", SRV), (7, "b.example", SRV), (7, "a.example", PTR)] {
+        for (id, name, kind) in [
+            (8, "a.example", TYPE::SRV),
+            (7, "b.example", TYPE::SRV),
+            (7, "a.example", TYPE::PTR),
+        ] {
             assert_eq!(read(&whole, &super::question(id, name, kind).unwrap()), None);
         }
     }
