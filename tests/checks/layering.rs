@@ -70,6 +70,24 @@ fn only_one_file_creates_stream_sockets() {
     assert_eq!(files, BTreeSet::from(["src/reactor/socket.rs"]));
 }
 
+/// These libraries take locks and block, so they stay off a request's path.
+#[test]
+fn only_discovery_and_the_span_exporter_use_tokio() {
+    let needs_tokio = |name: &String| name == "tokio" || name == "ringd_client" || name.starts_with("opentelemetry");
+    let is_user = |module: &&ModuleSummary| {
+        let mut crates = module.references.iter().filter_map(|(_, path)| path.first());
+        crates.any(needs_tokio)
+    };
+    let files: BTreeSet<&str> = server_modules()
+        .filter(is_user)
+        .map(|module| module.file.as_str())
+        .collect();
+    assert_eq!(
+        files,
+        BTreeSet::from(["src/server/discovery.rs", "src/server/spans.rs"])
+    );
+}
+
 #[test]
 fn only_dispatch_routing_and_wiring_name_the_api_core() {
     let allowed = [
