@@ -8,7 +8,6 @@ use super::http_access::BrowserAccessPolicy;
 use super::io_driver::IoDriver;
 use super::log::LogConfig;
 use super::membership::MembershipConfig;
-use super::placement::PlacementPolicy;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
@@ -43,7 +42,6 @@ pub(crate) fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| progress_interval(raw).map(drop),
         |raw| FlowConfig::from_raw(raw).map(drop),
         |raw| memory_budget(raw.get("memory-budget")).map(drop),
-        |raw| PlacementPolicy::from_text(raw.get("connection-placement")).map(drop),
         |raw| IoDriver::from_text(raw.get("io-driver")).map(drop),
         |raw| WalWriteMode::from_text(raw.get("wal-writer")).map(drop),
         |raw| DistributedTracing::from_raw(raw).map(drop),

@@ -159,7 +159,6 @@ pub const FLAGS: &[Flag] = &[
     flag("metrics-prefixes", "", List, Used),
     flag("cores", "0", Integer, Used),
     flag("cpus", "", Text, Used),
-    flag("connection-placement", "fill", Text, Used),
     flag("memory-budget", "0", Text, Used),
     flag("io-driver", "auto", Text, Used),
     flag("wal-writer", "ring", Word, Used),

@@ -32,7 +32,6 @@ mod misspellings;
 mod names;
 pub mod parse;
 mod pitfalls;
-mod placement;
 mod raw;
 pub mod redaction;
 mod sections;
@@ -46,7 +45,6 @@ mod yaml;
 pub use directories::DirectoryConfig;
 pub use help::help;
 pub use io_driver::IoDriver;
-pub use placement::PlacementPolicy;
 pub use sections::{
     ApiConfig, BootstrapConfig, CompressionConfig, ConnectionConfig, IntegrityConfig, ListenerConfig, MemberConfig,
     RaftConfig, ResourceConfig, StorageConfig, TlsConfig,
@@ -122,7 +120,7 @@ pub struct Config {
     pub listeners: ListenerConfig,
     /// The limits and options of the services that clients call.
     pub api: ApiConfig,
-    /// HTTP/2 on client connections, and their placement on serve cores.
+    /// HTTP/2 on client connections.
     pub connections: ConnectionConfig,
     /// The CPUs, the memory and the I/O driver of the process.
     pub resources: ResourceConfig,

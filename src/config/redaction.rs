@@ -5,9 +5,8 @@ use super::flags::{self, FlagType};
 const REDACTED: &str = "REDACTED";
 /// The flags of free text that hold no secret. Every other flag of free text is redacted, so a new flag is safe by
 /// default.
-const PUBLIC_TEXTS: [&str; 10] = [
+const PUBLIC_TEXTS: [&str; 9] = [
     "auto-compaction-retention",
-    "connection-placement",
     "cpus",
     "discovery-srv",
     "discovery-srv-name",

@@ -5,7 +5,6 @@ use super::assembly::InitialContents;
 use super::cluster::{Discovery, InitialCluster};
 use super::http_access::BrowserAccessPolicy;
 use super::io_driver::IoDriver;
-use super::placement::PlacementPolicy;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::value_deltas::ValueDeltas;
@@ -224,8 +223,6 @@ pub struct ConnectionConfig {
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`.
     pub keepalive_timeout: Duration,
-    /// `--connection-placement`.
-    pub placement: PlacementPolicy,
 }
 
 impl ConnectionConfig {
@@ -235,7 +232,6 @@ impl ConnectionConfig {
             keepalive_min_time: duration(raw, "grpc-keepalive-min-time")?,
             keepalive_interval: duration(raw, "grpc-keepalive-interval")?,
             keepalive_timeout: duration(raw, "grpc-keepalive-timeout")?,
-            placement: PlacementPolicy::from_text(raw.get("connection-placement"))?,
         })
     }
 }

@@ -45,18 +45,6 @@ pub(super) enum UploadState {
     Turn { held_before: usize },
 }
 
-/// What decides whether and when a connection moves to another serve core.
-#[derive(Default)]
-pub(super) struct MoveState {
-    /// An estimate of the connection's recent cost, in bytes.
-    pub(super) work: usize,
-    pub(super) stays_until: Duration,
-    /// The connection's socket is not read, so that its calls complete.
-    pub(super) is_leaving: bool,
-    /// Ends the read task's wait for the socket.
-    pub(super) interrupt: Rc<Notify>,
-}
-
 /// A connection whose TLS handshake is in flight.
 pub(super) struct Handshake {
     pub(super) address: Option<SocketAddr>,
@@ -107,9 +95,10 @@ pub(super) struct Connection {
     pub(super) held_after_turn: usize,
     /// Wakes the connection's read task when it may read from the socket again.
     pub(super) resume: Rc<Notify>,
+    /// Ends the read task's wait for the socket.
+    pub(super) interrupt: Rc<Notify>,
     /// The time since which the connection has had no other call, if a shutdown has ended one of its streams.
     pub(super) expendable_since: Option<Duration>,
-    pub(super) moves: MoveState,
 }
 
 impl Connection {
@@ -124,7 +113,6 @@ impl Connection {
         self.pace
             .record(bytes, is_awaited.then(|| now.saturating_sub(self.received)));
         self.received = now;
-        self.moves.work += bytes;
     }
 
     /// How long an HTTP/1.1 connection has been silent between two requests. Call it on every tick of the timer.

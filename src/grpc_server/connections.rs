@@ -151,7 +151,7 @@ impl<H: RequestHandler> Connections<H> {
     }
 
     /// Registers a connection that is ready for HTTP, and spawns its read task.
-    pub(super) fn begin(&self, net: &mut Net, stream: SocketStream, listener: usize) -> ConnectionKey {
+    fn begin(&self, net: &mut Net, stream: SocketStream, listener: usize) -> ConnectionKey {
         let address = stream.peer_address();
         let chain = stream.certificates();
         let info = ClientInfo {
@@ -160,7 +160,7 @@ impl<H: RequestHandler> Connections<H> {
             common_name: chain.first().and_then(common_name).map(Rc::from),
         };
         let (key, resume) = net.insert(stream.clone(), info);
-        let interrupt = net.connections[key.slot()].moves.interrupt.clone();
+        let interrupt = net.connections[key.slot()].interrupt.clone();
         serve::spawn_input(self.clone().read(key, stream, resume, interrupt));
         key
     }
@@ -422,7 +422,6 @@ async fn run_timer<H: RequestHandler>(shared: Weak<SharedConnectionState<H>>) {
         Connections { shared }.drive(|driver| {
             driver.on_timer();
             local_events::expire(driver);
-            driver.net.age_work();
         });
     }
 }

@@ -12,7 +12,6 @@ use super::stalled;
 use super::table::Net;
 use super::uploads::{self, UploadQueue};
 use bytes::Bytes;
-use ringd_reactor::limits::placement::SEND_WORK;
 use ringd_rpc::grpc::{self, Code, Event, Status};
 use ringd_rpc::http::{self, SniffedProtocol, http1};
 use ringd_rpc::limits::HTTP_PREFACE_SECONDS;
@@ -34,8 +33,6 @@ const NET_WAKE: usize = 64;
 const NET_SPARE_BYTES: usize = 16 * 1024;
 /// How long a finished connection waits for the peer to close.
 const NET_LINGER: Duration = Duration::from_secs(1);
-/// A connection's *work* is its bytes, plus this much for each protocol event. The sum is halved on every tick.
-const EVENT_WORK: usize = 1024;
 
 /// The state of a connection after a flush.
 pub(super) enum SocketFlushOutcome {
@@ -207,7 +204,6 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 return count > 0;
             }
             count += 1;
-            self.net.connections[slot].moves.work += EVENT_WORK;
         }
         self.net.connections[slot].has_backlog = true;
         if !self.net.connections[slot].paused {
@@ -359,7 +355,6 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             };
             self.net.statistics.sent_bytes += written as u64;
             let connection = &mut self.net.connections[slot];
-            connection.moves.work += SEND_WORK + length;
             if written < length {
                 connection.writing = Some(PartialSocketWrite {
                     left: length - written,
@@ -402,8 +397,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     pub(super) fn wants_read(&mut self, slot: usize) -> bool {
         let is_full = self.net.memory.is_full();
         let connection = &mut self.net.connections[slot];
-        let is_deferred =
-            connection.moves.is_leaving || connection.has_backlog || connection.upload == UploadState::Parked;
+        let is_deferred = connection.has_backlog || connection.upload == UploadState::Parked;
         !is_deferred && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
     }
 
@@ -602,7 +596,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         self.net.memory.change(connection.counted, ClientBufferUsage::default());
         connection.resume.notify();
         // A reader that waits for the socket would take the new owner's input, and keep it from detaching the socket.
-        connection.moves.interrupt.notify();
+        connection.interrupt.notify();
         if let ConnectionProtocol::Http1(http1) = connection.protocol {
             self.handler
                 .take_over(connection.info.listener, connection.stream, http1.connection, request);

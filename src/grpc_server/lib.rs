@@ -28,7 +28,6 @@ mod local;
 mod local_calls;
 mod local_events;
 mod memory;
-mod moves;
 mod options;
 mod pace;
 mod plain;
@@ -47,7 +46,6 @@ pub use ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId, OriginatingClient
 pub use local::InProcessGrpcCall;
 pub use local_calls::InProcessResponsePart;
 pub use memory::{ClientBufferUsage, ResponseMemoryPermit};
-pub use moves::{CallMover, MovePort, MoveReadiness};
 pub use options::{AcceptedProtocols, ConnectionOptions, Gate, ListenerSettings};
 pub use table::{Net, TrafficStatistics};
 

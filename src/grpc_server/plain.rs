@@ -51,10 +51,6 @@ pub(super) enum NonGrpcRequestEvent {
 }
 
 impl NonGrpcHttp2Requests {
-    pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
-    }
-
     /// Handles an HTTP/2 event of a request that is not a gRPC call.
     pub(super) fn on_event(
         &mut self,

@@ -1,17 +1,15 @@
 //! The acceptor: one thread accepts from all listeners and hands each connection to a serve core.
 //!
+//! The serve cores get client connections in turn, and a connection stays on its core until it is closed.
+//!
 //! Some file descriptors are reserved. Failing to open the next WAL segment is fatal, so a flood of client connections
 //! must neither cause that nor lock out peers.
 
 use super::activity::ThreadActivity;
 use super::activity::progress::Progress;
-use super::balancer::Balancer;
 use super::mailbox::{self, SendError};
-use super::placement::{PEER_CORE, Planner};
 use super::{Doorbell, ListenSocket, start};
 use crate::limits::{ACCEPTED_QUEUE, DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
-#[cfg(any(test, feature = "testing"))]
-use ringd_config::PlacementPolicy;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -26,6 +24,9 @@ const ACCEPTED_QUEUE_POLL: Duration = Duration::from_millis(1);
 /// Minimum interval between warnings about failed accepts.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The index of the serve core that also runs the peer transport.
+pub const PEER_CORE: usize = 0;
+
 /// An accepted connection, on its way to the thread that will serve it.
 #[derive(Debug)]
 pub struct AcceptedConnection {
@@ -38,9 +39,9 @@ pub struct AcceptedConnection {
 /// Which serve core gets a listener's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionPlacement {
-    /// The serve core that the [`Planner`] chooses.
+    /// Each serve core in turn.
     AnyCore,
-    /// The first serve core, regardless of load. For peer connections, which share state.
+    /// Always [`PEER_CORE`]. For peer connections, which share state.
     FirstCore,
 }
 
@@ -85,40 +86,28 @@ pub struct AcceptorThread {
 }
 
 impl AcceptorThread {
-    /// Starts accepting from `listeners`, for all `targets` in turn. `doorbell` wakes the acceptor thread, and must be
-    /// the one given to `targets`.
+    /// Like [`Self::start_for_peers`], but open to clients at once.
     #[cfg(any(test, feature = "testing"))]
     pub fn start(
         listeners: Vec<(ListenSocket, ConnectionPlacement)>,
         targets: Vec<ConnectionTargetCore>,
         doorbell: &Doorbell,
     ) -> io::Result<AcceptorThread> {
-        let balancer = Balancer::new(PlacementPolicy::Spread, targets.len(), targets.len(), Vec::new());
-        AcceptorThread::start_for_peers(listeners, targets, balancer, doorbell).inspect(AcceptorThread::open_to_clients)
+        AcceptorThread::start_for_peers(listeners, targets, doorbell).inspect(AcceptorThread::open_to_clients)
     }
 
-    /// Like `start`, but with a `balancer`. Accepts only peer connections ([`ConnectionPlacement::FirstCore`]) until
-    /// [`Self::open_to_clients`].
+    /// Starts accepting from `listeners`: only peer connections ([`ConnectionPlacement::FirstCore`]) until
+    /// [`Self::open_to_clients`]. `doorbell` wakes the acceptor thread, and must be the one given to `targets`.
     pub fn start_for_peers(
         listeners: Vec<(ListenSocket, ConnectionPlacement)>,
         mut targets: Vec<ConnectionTargetCore>,
-        mut balancer: Balancer,
         doorbell: &Doorbell,
     ) -> io::Result<AcceptorThread> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
         let control = Arc::<AcceptorFlags>::default();
         let (thread_control, thread_doorbell) = (control.clone(), doorbell.clone());
-        let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
-            accept_until(
-                &thread_control,
-                &listeners,
-                &mut targets,
-                &mut balancer,
-                &thread_doorbell,
-            );
-            drop(listeners);
-            balancer.finish();
-        })?;
+        let accept = move || accept_until(&thread_control, &listeners, &mut targets, &thread_doorbell);
+        let thread = thread::Builder::new().name("accept".to_string()).spawn(accept)?;
         Ok(AcceptorThread {
             control,
             doorbell: doorbell.clone(),
@@ -158,22 +147,17 @@ fn accept_until(
     control: &AcceptorFlags,
     listeners: &[(ListenSocket, ConnectionPlacement)],
     targets: &mut [ConnectionTargetCore],
-    balancer: &mut Balancer,
     doorbell: &Doorbell,
 ) {
     let mut warnings = WarningRateLimiter::default();
+    let mut next_core = 0;
     while !control.stop.load(Ordering::Acquire) {
         let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
-        wait(listeners, doorbell, control, accepts_clients, balancer.timeout());
-        balancer.tick(targets.iter().map(|target| &target.activity));
+        wait(listeners, doorbell, control, accepts_clients);
         for (index, (listener, placement)) in listeners.iter().enumerate() {
-            let planner = match placement {
-                ConnectionPlacement::AnyCore if !accepts_clients => continue,
-                ConnectionPlacement::AnyCore => Some(&mut balancer.planner),
-                ConnectionPlacement::FirstCore => None,
-            };
-            let last = last_descriptor(*placement, start::descriptors_max());
-            accept_from(listener, index, targets, planner, last, &mut warnings);
+            if accepts_clients || *placement == ConnectionPlacement::FirstCore {
+                accept_from(listener, index, *placement, targets, &mut next_core, &mut warnings);
+            }
         }
     }
 }
@@ -195,15 +179,13 @@ pub fn spare_descriptors() -> u64 {
     lowest_free.map_or(0, |free| last.saturating_sub(free.as_raw_fd() as u64))
 }
 
-/// Sleeps until a listener has a connection, another thread wakes this one, or `timeout` has passed.
+/// Sleeps until a listener has a connection, or another thread wakes this one.
 fn wait(
     listeners: &[(ListenSocket, ConnectionPlacement)],
     doorbell: &Doorbell,
     control: &AcceptorFlags,
     accepts_clients: bool,
-    timeout: Option<Duration>,
 ) {
-    let timeout_ms = timeout.map_or(-1, |timeout| timeout.as_millis() as libc::c_int + 1);
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -217,7 +199,7 @@ fn wait(
     doorbell.about_to_sleep();
     if !control.stop.load(Ordering::Acquire) && control.accepts_clients.load(Ordering::Acquire) == accepts_clients {
         // SAFETY: the pointer and the length describe `entries`, which outlives the call.
-        unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, timeout_ms) };
+        unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) };
     }
     doorbell.awake();
     if entries.last().is_some_and(|entry| entry.revents != 0) {
@@ -229,11 +211,12 @@ fn wait(
 fn accept_from(
     listener: &ListenSocket,
     index: usize,
+    placement: ConnectionPlacement,
     targets: &mut [ConnectionTargetCore],
-    mut planner: Option<&mut Planner>,
-    last: u64,
+    next_core: &mut usize,
     warnings: &mut WarningRateLimiter,
 ) {
+    let last = last_descriptor(placement, start::descriptors_max());
     for _ in 0..ACCEPTED_QUEUE {
         match listener.accept() {
             Ok(socket) if socket.as_raw_fd() as u64 >= last => {
@@ -250,7 +233,7 @@ fn accept_from(
                     socket,
                     listener: index,
                 };
-                let mut order = planner.as_deref_mut().map_or_else(|| vec![PEER_CORE], Planner::place);
+                let mut order = candidates(placement, targets.len(), next_core);
                 // If only stuck cores could take the connection, it is closed. So a probe fails at once, and a client
                 // tries its other endpoints (safety rule 67).
                 order.retain(|core| !targets[*core].activity.is(Progress::Stuck));
@@ -272,6 +255,17 @@ fn accept_from(
                 thread::sleep(Duration::from_millis(50));
                 return;
             }
+        }
+    }
+}
+
+/// The serve cores to which a new connection is offered, in order. A client connection uses up the turn of `next_core`.
+fn candidates(placement: ConnectionPlacement, cores: usize, next_core: &mut usize) -> Vec<usize> {
+    match placement {
+        ConnectionPlacement::FirstCore => vec![PEER_CORE],
+        ConnectionPlacement::AnyCore => {
+            let first = std::mem::replace(next_core, (*next_core + 1) % cores);
+            (first..cores).chain(0..first).collect()
         }
     }
 }
@@ -339,6 +333,18 @@ mod tests {
         };
         assert_eq!(last(65_536), [65_408, 65_472]);
         assert_eq!(last(256), [192, 224], "a quarter of a low limit");
+    }
+
+    #[test]
+    fn clients_get_the_cores_in_turn_whatever_peers_connect() {
+        let mut next_core = 0;
+        for expected in [[0, 1, 2], [1, 2, 0], [2, 0, 1], [0, 1, 2]] {
+            assert_eq!(candidates(ConnectionPlacement::AnyCore, 3, &mut next_core), expected);
+            assert_eq!(
+                candidates(ConnectionPlacement::FirstCore, 3, &mut next_core),
+                [PEER_CORE]
+            );
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! helper threads. Cores send each other messages through [`mailbox`]es, and wake each other through a [`Doorbell`].
 //!
 //! * [`disk`] has the real disks behind `disk::disk`, and [`socket`] and [`lookup`] have listening sockets and DNS.
-//! * [`accept`] hands new connections to the serve cores, which [`placement`] chooses and [`balancer`] samples.
+//! * [`accept`] hands new connections to the serve cores in turn.
 //! * [`roles`] assigns CPUs to the cores, and [`allocator`] returns free memory to the OS.
 //! * [`activity`] and [`stall`] show a core that is slow or stuck.
 
@@ -23,7 +23,6 @@ mod sync;
 pub mod accept;
 pub mod activity;
 pub mod allocator;
-pub mod balancer;
 pub mod blocking;
 pub mod cpu_shortage;
 pub mod disk;
@@ -32,7 +31,6 @@ pub mod limits;
 pub mod log;
 pub mod lookup;
 pub mod mailbox;
-pub mod placement;
 pub mod roles;
 pub mod serve;
 pub mod signals;

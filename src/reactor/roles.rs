@@ -98,8 +98,6 @@ pub struct ThreadPlacements {
     pub log: ThreadPlacement,
     /// The serve cores: the threads that handle connections, requests, reads and watches.
     pub serve: Vec<ThreadPlacement>,
-    /// The number of serve cores that can be busy without taking CPU time from each other or from the log core.
-    pub busy_serve_cores_max: usize,
     cores: usize,
 }
 
@@ -242,7 +240,6 @@ pub fn assign(
             cpus: affinity(0),
         },
         serve: serve.collect(),
-        busy_serve_cores_max: (count.min(available.parallelism()) - 1).max(1),
         cores: count.min(usable),
     })
 }
@@ -302,17 +299,6 @@ mod tests {
             [1, 1, 3, 15, 15]
         );
         assert_eq!(serve_cores(Some(8), 64), 7);
-    }
-
-    #[test]
-    fn busy_serve_cores_leave_a_cpu_to_the_log_core() {
-        let busy = |cores, quota| {
-            assign(Some(cores), &mask(&[0, 1, 2, 3], quota))
-                .unwrap()
-                .busy_serve_cores_max
-        };
-        assert_eq!([1, 2, 3, 32].map(|cores| busy(cores, None)), [1, 1, 2, 3]);
-        assert_eq!(busy(32, Some(2.5)), 2);
     }
 
     #[test]

@@ -31,7 +31,7 @@ use ringd_api::repair::corruption::{self, CorruptionChecks};
 use ringd_api::repair::initial_check;
 use ringd_api::{ApiCore, ApiSettings, CoreHandle, PageReader};
 use ringd_config::diagnostics::DiagnosticsConfig;
-use ringd_config::{Config, ETCD_VERSION, PlacementPolicy};
+use ringd_config::{Config, ETCD_VERSION};
 use ringd_flow::{FlowPolicy, WriteLimits};
 use ringd_log_core::boot::directory::PAGE_FILE;
 use ringd_log_core::consensus::replica::Identity;
@@ -43,10 +43,8 @@ use ringd_peers::transport::Transport;
 use ringd_peers::transport::counters::TransportMetrics;
 use ringd_peers::transport::identity::LocalMemberIdentity;
 use ringd_reactor::Doorbell;
-use ringd_reactor::accept::ConnectionTargetCore;
-use ringd_reactor::balancer::Balancer;
+use ringd_reactor::accept::{ConnectionTargetCore, PEER_CORE};
 use ringd_reactor::mailbox::{Receiver, Sender, mailbox};
-use ringd_reactor::placement::PEER_CORE;
 use ringd_reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
 use ringd_rpc::{grpc, http};
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
@@ -82,8 +80,6 @@ pub(crate) struct ServeCores {
     pub serving: Vec<ServeCore>,
     /// The queues through which the acceptor hands new connections to the serve cores.
     pub targets: Vec<ConnectionTargetCore>,
-    /// Chooses the serve core for each new connection.
-    pub balancer: Balancer,
     /// The log core's ends of its message queues.
     pub ports: LogCoreMailboxes,
     /// One stop handle per serve core.
@@ -117,7 +113,6 @@ struct ServeCoreStartupInputs {
     corruption_checks: CorruptionChecks,
     tracer: Option<Tracer>,
     observers: Option<ObserverPorts>,
-    moves: Option<ringd_grpc_server::MovePort<ApiCore>>,
     /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
     doorbell: Doorbell,
@@ -146,19 +141,6 @@ fn peer_mailboxes(
     (port, TransportMailboxEnds { events, commands })
 }
 
-/// Creates the balancer and, if connections can move, each serve core's port for that.
-fn balancer(
-    server: &Server<'_>,
-) -> Result<(Balancer, std::vec::IntoIter<ringd_grpc_server::MovePort<ApiCore>>), ServerError> {
-    let policy = server.config.connections.placement;
-    let cores = &server.roles.serve;
-    let has_moves = cores.len() > 1 && policy != PlacementPolicy::Spread;
-    let names = cores.iter().filter(|_| has_moves).map(|role| role.name.as_str());
-    let (ports, links) = ringd_grpc_server::MovePort::connect(names).map_err(system("create a doorbell"))?;
-    let balancer = Balancer::new(policy, cores.len(), server.roles.busy_serve_cores_max, links);
-    Ok((balancer, ports.into_iter()))
-}
-
 /// The identity that this member presents to its peers.
 fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMemberIdentity {
     LocalMemberIdentity {
@@ -185,7 +167,6 @@ impl ServeCores {
         let roles = &server.roles;
         let security = &server.security;
         let budget = server.memory.current();
-        let (balancer, mut moves) = balancer(server)?;
         let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
         let local = local(config, security, member.identity);
@@ -196,7 +177,7 @@ impl ServeCores {
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
-        let mut cores = ServeCores::empty(peer_port, balancer, new_doorbell("accept")?, exporter);
+        let mut cores = ServeCores::empty(peer_port, new_doorbell("accept")?, exporter);
         let mut observers = cores
             .start_observers(&config.diagnostics, &doorbells, &mut settings)?
             .into_iter();
@@ -226,7 +207,6 @@ impl ServeCores {
                 corruption_checks: corruption_checks(config),
                 tracer: tracers.next(),
                 observers: observers.next(),
-                moves: moves.next(),
                 doorbell: doorbell.clone(),
                 stop: stop.clone(),
                 serving: serving.clone(),
@@ -273,16 +253,10 @@ impl ServeCores {
         Ok(receivers.into_iter().map(|queue| (queue, auditors.next())).collect())
     }
 
-    fn empty(
-        peers: PeerPort,
-        balancer: Balancer,
-        acceptor_doorbell: Doorbell,
-        exporter: TraceSpanExporter,
-    ) -> ServeCores {
+    fn empty(peers: PeerPort, acceptor_doorbell: Doorbell, exporter: TraceSpanExporter) -> ServeCores {
         ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
-            balancer,
             ports: LogCoreMailboxes {
                 cores: Vec::new(),
                 peers,
@@ -349,9 +323,6 @@ impl ServeCoreStartupInputs {
         let accepting = connections.clone();
         let waiter = DoorbellWaiter::new(&accept_doorbell);
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
-        if let Some(moves) = self.moves {
-            serve::spawn(moves.serve(connections.clone()));
-        }
         let leader_changed = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone()));
         serve::spawn(ringd_api::core::forward_corruption(handle.clone()));

@@ -528,8 +528,7 @@ impl Server<'_> {
         let permissions = { member }.permissions;
         // Members that start together compare with each other, so peers are served during the check.
         let doorbell = &cores.acceptor_doorbell;
-        let acceptor =
-            AcceptorThread::start_for_peers(startup_listener.stop(), cores.targets, cores.balancer, doorbell);
+        let acceptor = AcceptorThread::start_for_peers(startup_listener.stop(), cores.targets, doorbell);
         let acceptor = acceptor.map_err(system("start the acceptor thread"))?;
         if runs_initial_check {
             let event = self.event_receiver.recv();

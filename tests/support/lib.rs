@@ -59,11 +59,10 @@ pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Flags that give ringd four serve cores, however few CPUs there are, among which its connections keep moving. Empty
-/// if etcd is under test.
+/// Flags that give ringd four serve cores, however few CPUs there are. Empty if etcd is under test.
 pub fn four_serve_cores() -> &'static [&'static str] {
     match server::Program::subject() {
-        server::Program::Ringd => &["--cores=5", "--connection-placement=rotate"],
+        server::Program::Ringd => &["--cores=5"],
         _ => &[],
     }
 }

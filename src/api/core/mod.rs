@@ -11,8 +11,8 @@
 //! | `log` | the requests to the log core, and their waiters |
 //! | `watches`, `leases`, `peers`, `compaction_hasher` | the state of one mechanism each |
 //!
-//! No handler gets an `ApiCore`. Only the dispatch (`call::dispatch`, `call::moves`), the router (`api::services`) and
-//! the event loop (`wiring`) have one, and they lend a handler the parts that its signature names:
+//! No handler gets an `ApiCore`. Only the dispatch (`call::dispatch`), the router (`api::services`) and the event loop
+//! (`wiring`) have one, and they lend a handler the parts that its signature names:
 //!
 //! * A handler that runs without a task takes [`CallParts`], which it needs to authorize, serve and complete any call.
 //!   If it uses the state of a mechanism, that is a further parameter. Plain HTTP handlers get only shared borrows.

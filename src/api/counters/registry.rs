@@ -117,8 +117,6 @@ pub struct CoreMetrics {
     pub read_txns: Cell,
     /// Lease renewals that this thread handled itself, without a request to the log core.
     pub leases_renewed: Cell,
-    /// Connections that have moved here from other serve cores.
-    pub moved_connections: Cell,
     /// Durations of failed and of successful Range requests.
     pub range_times: [SharedHistogram; 2],
     /// Times from commit until apply of failed and of successful proposals, indexed by method number.
@@ -205,7 +203,6 @@ impl CoreMetrics {
             ranges: Cell::default(),
             read_txns: Cell::default(),
             leases_renewed: Cell::default(),
-            moved_connections: Cell::default(),
             range_times: [SharedHistogram::new(&RANGE_BOUNDS), SharedHistogram::new(&RANGE_BOUNDS)],
             apply_times: (0..methods)
                 .map(|_| [(); 2].map(|()| SharedHistogram::new(&RANGE_BOUNDS)))

@@ -37,7 +37,6 @@ pub(super) mod service;
 
 use queue::LeaseQueues;
 use renewers::LeaseRenewers;
-use ringd_grpc_server::ConnectionKey;
 use ringd_memory::pool::{Account, Class, Pool};
 
 /// One serve core's state for keep-alives and TTL queries. The requests themselves stay with their calls.
@@ -55,10 +54,5 @@ impl Leases {
             renewers: LeaseRenewers::default(),
             memory: pool.account(Class::Requests, 0),
         }
-    }
-
-    /// Whether the connection is not being read because too many keep-alives are pending.
-    pub(super) fn has_paused(&self, connection: ConnectionKey) -> bool {
-        self.queues.paused.contains(&connection)
     }
 }

@@ -3,7 +3,7 @@
 mod exchanges;
 mod gate;
 
-use super::connection::{Connection, Handshake, MoveState, UploadState};
+use super::connection::{Connection, Handshake, UploadState};
 use super::holdings::{Charge, CoreHoldings, Holdings};
 use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator, OriginatingClientRequest, RequestId};
 use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
@@ -16,15 +16,13 @@ use super::sink::ResponseSink;
 use crate::limits::NET_LOCAL_STREAMS;
 use crate::limits::{CONNECTION_BYTES, TLS_BYTES};
 use bytes::Bytes;
-use ringd_reactor::balancer::ConnectionCounts;
-use ringd_reactor::limits::placement::{ACTIVE_WORK, MOVE_INTERVAL};
 use ringd_reactor::serve::{Notify, SocketStream};
 use ringd_rpc::grpc::{self, Status};
 use ringd_rpc::http::{ErrorCode, SendError};
 use slab::Slab;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// Keys visited by a connection's calls that count as one event towards its `NET_EVENTS_PER_ITERATION`.
@@ -32,7 +30,7 @@ const NET_KEYS_PER_EVENT: usize = 16;
 /// While responses take more than this part (1/N) of their memory, unsynced watches get short messages.
 const NET_SHORT_MESSAGES_PART: usize = 8;
 
-/// The zero of [`Net::now`]. All serve cores share it, so that a connection's timers stay valid when it moves.
+/// The zero of [`Net::now`]. It is static, so that [`Net::clock`] needs no connection table.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The connection and traffic counters of one serve core since startup.
@@ -65,9 +63,8 @@ pub struct Net {
     pub(super) ended: bool,
     /// Fully flushed sockets, each kept until the peer closes its side or the deadline passes.
     pub(super) lingering: Vec<(Duration, SocketStream)>,
-    /// Connections that the request handler or another core took, listed until their read tasks exit.
+    /// Connections that the request handler took, listed until their read tasks exit.
     pub(super) handed_off: Vec<ConnectionKey>,
-    pub(super) counts: Arc<ConnectionCounts>,
     pub(super) began: Instant,
     /// Extra work charged to the connection whose events are being dispatched, counted as a number of events.
     pub(super) spent: usize,
@@ -91,7 +88,6 @@ impl Net {
             ended: false,
             lingering: Vec::new(),
             handed_off: Vec::new(),
-            counts: Arc::default(),
             began: *EPOCH,
             spent: 0,
             now: EPOCH.elapsed(),
@@ -418,17 +414,6 @@ impl Net {
         Some(self.memory.reserve(bytes))
     }
 
-    /// Halves each connection's recent work, and publishes the counts for the balancer.
-    pub(super) fn age_work(&mut self) {
-        let mut active = 0;
-        for (_, connection) in &mut self.connections {
-            connection.moves.work /= 2;
-            active += u64::from(connection.moves.work >= ACTIVE_WORK);
-        }
-        self.counts.open.set(self.connections.len() as u64);
-        self.counts.active.set(active);
-    }
-
     /// Adds a connection.
     pub(super) fn insert(&mut self, stream: SocketStream, info: ClientInfo) -> (ConnectionKey, Rc<Notify>) {
         self.generation = self.generation.wrapping_add(1);
@@ -462,11 +447,8 @@ impl Net {
             pace: UploadPace::default(),
             held_after_turn: 0,
             resume: resume.clone(),
+            interrupt: Rc::default(),
             expendable_since: None,
-            moves: MoveState {
-                stays_until: opened + MOVE_INTERVAL,
-                ..MoveState::default()
-            },
         });
         let slot = u32::try_from(slot).expect("descriptors are fewer than 2^32");
         (ConnectionKey { slot, generation }, resume)

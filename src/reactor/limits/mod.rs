@@ -1,7 +1,6 @@
 //! The bounds of event loops, disks and sockets.
 
 pub mod client;
-pub mod placement;
 
 use std::time::Duration;
 

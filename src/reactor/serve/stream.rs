@@ -49,15 +49,6 @@ impl DetachedSocket {
     pub fn into_polled(self) -> PolledSocket {
         PolledSocket::new(self.socket, self.session)
     }
-
-    /// Makes it a stream of the calling thread.
-    pub fn attach(self) -> SocketStream {
-        SocketStream {
-            socket: Rc::new(self.socket),
-            session: self.session.map(|session| Rc::new(RefCell::new(session))),
-            has_more: Cell::default(),
-        }
-    }
 }
 
 impl SocketStream {

@@ -126,7 +126,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 
 #[test]
 fn only_the_watch_on_the_callers_connection_is_notified() {
-    let server = Server::start(Program::Ringd, &["--cores=3", "--connection-placement=spread"]);
+    let server = Server::start(Program::Ringd, &["--cores=3"]);
     block_on(async {
         let mut own = WatchCache::open(&server, "/registry/pods/", true).await;
         let mut others = [

@@ -37,7 +37,6 @@ mod lost_wal;
 mod many_cores;
 mod memory_pool;
 mod metrics;
-mod moving_connections;
 mod old_versions;
 mod overload;
 mod pinned_space;

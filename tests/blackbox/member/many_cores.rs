@@ -31,6 +31,17 @@ fn sleeps(server: &Server) -> Vec<u64> {
     (0..SERVE_CORES).map(of_core).collect()
 }
 
+/// How many loop iterations each of the server's serve cores has run.
+fn iterations(server: &Server) -> Vec<u64> {
+    let metrics = server.metrics();
+    let of_core = |core| {
+        let series = format!("ringd_core_turns_total{{core=\"serve-{core}\"}} ");
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
+        value.expect("a series").parse().expect("a number")
+    };
+    (0..SERVE_CORES).map(of_core).collect()
+}
+
 /// Watches `prefix` on a connection of its own.
 async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
     let channel = server.channel().await;
@@ -42,7 +53,7 @@ async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
 #[test]
 fn a_put_wakes_only_the_cores_that_watch_its_key() {
     const PUTS: u64 = 1000;
-    let server = Server::start(Program::Ringd, &["--cores=9", "--connection-placement=spread"]);
+    let server = Server::start(Program::Ringd, &["--cores=9"]);
     block_on(async {
         let mut watches = Vec::new();
         for number in 0..2 * SERVE_CORES {
@@ -72,32 +83,35 @@ fn a_put_wakes_only_the_cores_that_watch_its_key() {
 }
 
 #[test]
-fn connections_use_no_more_serve_cores_than_have_a_cpu() {
-    let allowed = CpuSet::of_this_thread().expect("a mask").cpus();
-    CpuSet::of(&allowed[..allowed.len().min(2)]).pin_this_thread();
+fn connections_are_spread_over_all_serve_cores() {
+    const PUTS: u64 = 200;
     let server = Server::start(Program::Ringd, &["--cores=9", "--unsafe-no-fsync"]);
-    let (before, began) = (sleeps(&server), Instant::now());
+    let before = iterations(&server);
     block_on(async {
+        let mut writers = Vec::new();
         for _ in 0..SERVE_CORES {
-            let writer = server.channel().await;
-            for _ in 0..500 {
+            writers.push(server.channel().await);
+        }
+        for writer in &writers {
+            for _ in 0..PUTS {
                 writer.put("key", b"value").await;
             }
         }
     });
-    let woken = Vec::from_iter(sleeps(&server).iter().zip(before).map(|(after, before)| after - before));
-    let bound = 50 + (began.elapsed().as_secs_f64() * TIMER_WAKEUPS_PER_SECOND) as u64;
-    assert!(woken[1..].iter().all(|count| *count < bound), "{bound}: {woken:?}");
+    let ran = Vec::from_iter(
+        iterations(&server)
+            .iter()
+            .zip(before)
+            .map(|(after, before)| after - before),
+    );
+    assert!(ran.iter().all(|count| *count >= PUTS), "{ran:?}");
 }
 
 /// With this budget the in-memory event window holds 7 MiB, so a watch whose position never advanced would fall out of
 /// the window and be compacted.
 #[test]
 fn a_watch_on_a_sleeping_core_survives_compactions_of_other_keys() {
-    let server = Server::start(
-        Program::Ringd,
-        &["--cores=5", "--connection-placement=spread", "--memory-budget=64MiB"],
-    );
+    let server = Server::start(Program::Ringd, &["--cores=5", "--memory-budget=64MiB"]);
     block_on(async {
         let mut watches = Vec::new();
         for _ in 0..8 {

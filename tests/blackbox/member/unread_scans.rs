@@ -26,12 +26,7 @@ const JSON_SNAPSHOT: &str = "POST /v3/maintenance/snapshot HTTP/1.1\r\nHost: loc
 async fn start() -> Server {
     let server = Server::start(
         Program::Ringd,
-        &[
-            "--memory-budget=64MiB",
-            "--cores=3",
-            "--connection-placement=spread",
-            "--unsafe-no-fsync",
-        ],
+        &["--memory-budget=64MiB", "--cores=3", "--unsafe-no-fsync"],
     );
     let channel = server.channel().await;
     for round in 0..40 {

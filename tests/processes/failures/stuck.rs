@@ -71,7 +71,7 @@ fn rule_67_leader_with_a_stuck_log_core_is_replaced_and_catches_up_when_it_resum
 
 #[test]
 fn rule_67_other_serve_cores_report_a_spinning_one_and_take_its_new_clients() {
-    let (mut server, bug) = single_member(&["--cores=3", "--connection-placement=spread"]);
+    let (mut server, bug) = single_member(&["--cores=3"]);
     bug.stick(&server, "serve-1", "spin");
     assert_probes_name(&server, "serve-1");
     assert_eq!(server.http_body("/livez?exclude=thread_progress").unwrap(), "ok\n");

@@ -32,7 +32,7 @@ impl Credentials {
 
 /// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
 /// or changing the password does.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(in crate::core) struct UserAtCallStart {
     pub name: Box<str>,
     /// The user's [`User::since`] when the call began.
@@ -40,7 +40,7 @@ pub(in crate::core) struct UserAtCallStart {
 }
 
 /// The user that a token belongs to.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(in crate::core) struct VerifiedUser {
     /// The auth revision and the second at which the token was verified. The result is valid only while both match.
     pub at: (u64, u64),

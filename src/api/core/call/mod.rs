@@ -3,7 +3,6 @@
 pub(super) mod caller;
 pub(super) mod context;
 pub(super) mod dispatch;
-mod moves;
 pub(super) mod respond;
 pub(crate) mod slots;
 pub(crate) mod table;

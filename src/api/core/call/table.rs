@@ -206,11 +206,6 @@ impl Calls {
         Caller { call, tag }
     }
 
-    /// Removes a call that continues on another serve core.
-    pub(in crate::core) fn remove(&mut self, caller: Caller) {
-        self.states.remove(caller.tag as usize);
-    }
-
     /// The state of a call; `None` once the call has completed, even if another call has reused its table key.
     pub(crate) fn get(&self, caller: Caller) -> Option<&CallState> {
         let state = self.states.get(caller.tag as usize);

@@ -117,11 +117,6 @@ impl CallParts<'_> {
         }
     }
 
-    /// Whether the unread input of `connection` may have waited for long, which another core would not know.
-    pub(in crate::core) fn has_stale_input(&mut self, connection: ConnectionKey, now: Duration) -> bool {
-        self.log.outbox.is_stale(connection, now)
-    }
-
     /// The deadline of a call that starts now. In stale input, part of its `timeout` has passed in the socket.
     pub(in crate::core) fn deadline_after(
         &mut self,

@@ -18,8 +18,8 @@ use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::mvcc::watch::{
-    CreateRequest, EventDeliveryResult, EventHistorySources, MovedWatchStream, ProgressHint, StreamId, WatchAccess,
-    WatchDeliveryStats, WatchHub, WatchHubConfig, WatchLag, WatchVerdict,
+    CreateRequest, EventDeliveryResult, EventHistorySources, ProgressHint, StreamId, WatchAccess, WatchDeliveryStats,
+    WatchHub, WatchHubConfig, WatchLag, WatchVerdict,
 };
 use ringd_storage::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
@@ -64,13 +64,6 @@ pub(crate) struct Watches {
     stale_prefixes: StaleWatchTimer,
     /// The number of fenced prefixes that `stale_prefixes` times.
     fenced_prefixes: usize,
-}
-
-/// A stream's watches between two serve cores.
-pub(in crate::core) struct MovedWatches {
-    pub stream: MovedWatchStream,
-    /// The auth revision at which they were last authorized.
-    permitted_at: Option<u64>,
 }
 
 /// A client's request on a watch stream.
@@ -161,10 +154,6 @@ impl Watches {
         self.hub.open(caller.tag, now);
         self.hub
             .set_connection(caller.tag, caller.call.connection.slot() as u64);
-        self.add_caller(caller, metrics);
-    }
-
-    fn add_caller(&mut self, caller: Caller, metrics: &CoreMetrics) {
         let slot = caller.tag as usize;
         if slot >= self.callers.len() {
             self.callers.resize(slot + 1, None);
@@ -173,33 +162,6 @@ impl Watches {
         self.callers[slot] = Some(caller);
         self.streams += 1;
         self.count(metrics);
-    }
-
-    /// The number of watches on a stream.
-    pub(in crate::core) fn watch_count(&self, caller: Caller) -> usize {
-        self.hub.watch_count(caller.tag)
-    }
-
-    /// Removes a stream that is not busy, so that another serve core can adopt it.
-    pub(in crate::core) fn release(&mut self, caller: Caller, metrics: &CoreMetrics) -> MovedWatches {
-        let stream = self.hub.release(caller.tag);
-        self.close(caller, metrics);
-        MovedWatches {
-            stream,
-            permitted_at: self.permitted_at,
-        }
-    }
-
-    /// Continues a stream that another serve core has released.
-    pub(in crate::core) fn adopt(&mut self, caller: Caller, moved: MovedWatches, view: &View, metrics: &CoreMetrics) {
-        let connection = caller.call.connection.slot() as u64;
-        if moved.permitted_at != self.permitted_at || moved.stream.has_suspended() {
-            // The stream may have missed a change of permissions, so the next delivery checks them first.
-            self.authorize_at = Duration::ZERO;
-        }
-        self.hub.adopt(caller.tag, connection, moved.stream, view);
-        self.add_caller(caller, metrics);
-        self.is_due = true;
     }
 
     /// Removes a stream and its watches.

@@ -54,7 +54,6 @@ pub(super) fn put(text: &mut MetricsText, settings: &ApiSettings, status: Option
     }
     let names = activities.serve.iter().map(|(name, _)| name.as_str());
     let cores: Vec<_> = names.zip(settings.metrics.registry.cores()).collect();
-    put_moves(text, &cores);
     let memory = status.map(|status| &status.memory);
     put_page_caches(text, &cores, memory);
     memory::put(text, &settings.memory, &cores, memory);
@@ -100,14 +99,6 @@ fn put_cores(text: &mut MetricsText, activities: &ThreadStats) {
     text.family("ringd_core_turns_total", Counter, "Iterations of a core's event loop.");
     for (name, activity) in &cores {
         text.series(&[("core", name)], activity.iterations.get() as f64);
-    }
-}
-
-fn put_moves(text: &mut MetricsText, cores: &[(&str, &CoreMetrics)]) {
-    let help = "Client connections that have moved to a serve core from another.";
-    text.family("ringd_core_moved_connections_total", Counter, help);
-    for (name, core) in cores {
-        text.series(&[("core", name)], core.moved_connections.get() as f64);
     }
 }
 

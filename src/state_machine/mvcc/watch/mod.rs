@@ -53,8 +53,8 @@
 //!
 //! # Files
 //!
-//! * Requests: `hub` creates and cancels, `watch` has the state of watches and streams, `hub::access` suspends watches,
-//!   and `hub::moves` hands a stream to another serve core.
+//! * Requests: `hub` creates and cancels, `watch` has the state of watches and streams, and `hub::access` suspends
+//!   watches.
 //! * Matching: `set` and `interval_tree` find the watches of a key, and `key_filter` summarizes the watched keys.
 //!   `WatchOptions::filters` drops the events that a watch does not want. Both `batch` and `transfer` call it,
 //!   and `api::services::watch` fills in the options from the request.
@@ -94,7 +94,6 @@ use bytes::Bytes;
 pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::access::{WatchAccess, WatchVerdict};
 pub use hub::lagging::WatchLag;
-pub use hub::moves::MovedWatchStream;
 pub use hub::{WatchDeliveryStats, WatchHub, WatchHubConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::{DISCARDED_WATCH_ID, Message};

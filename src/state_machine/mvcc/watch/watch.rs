@@ -54,7 +54,6 @@ pub struct CreateRequest<'a> {
 /// The slab index of the group of synced watches.
 pub(super) const SYNCED: usize = 0;
 
-#[derive(Clone)]
 pub(super) struct Watch {
     pub stream: StreamId,
     pub id: i64,
@@ -94,7 +93,7 @@ impl Watch {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct WatchStreamState {
     /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,

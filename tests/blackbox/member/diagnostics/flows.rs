@@ -20,14 +20,7 @@ const LARGE_BYTES: usize = 1 << 20;
 
 #[test]
 fn rate_limit_refuses_only_its_own_calls_on_every_core() {
-    let server = Server::start(
-        Program::Ringd,
-        &[
-            "--cores=3",
-            "--connection-placement=spread",
-            "--flow-rate-limits=/limited/=1KiB",
-        ],
-    );
+    let server = Server::start(Program::Ringd, &["--cores=3", "--flow-rate-limits=/limited/=1KiB"]);
     block_on(async {
         let connect = async || server.channel().await;
         let channels = [connect().await, connect().await];

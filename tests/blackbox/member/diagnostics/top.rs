@@ -44,10 +44,7 @@ pub(super) async fn top_during(
 
 #[test]
 fn calls_of_all_cores_are_attributed_to_prefix_method_and_user() {
-    let server = Server::start(
-        Program::Ringd,
-        &["--cores=3", "--connection-placement=spread", "--bcrypt-cost=4"],
-    );
+    let server = Server::start(Program::Ringd, &["--cores=3", "--bcrypt-cost=4"]);
     enable_auth(&server);
     let report = block_on(async {
         let connect = async || server.channel().await;

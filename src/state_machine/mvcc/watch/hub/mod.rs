@@ -6,7 +6,6 @@ pub(super) mod advance;
 pub(crate) mod backlog;
 pub(crate) mod eager;
 pub(super) mod lagging;
-pub(super) mod moves;
 mod outbox;
 mod parking;
 mod progress;

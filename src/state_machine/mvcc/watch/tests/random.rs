@@ -29,8 +29,6 @@ enum WatchTestAction {
     /// Cancels a watch and recreates it after the last revision seen.
     Resume(StreamId, Index),
     Reopen(StreamId),
-    /// The stream is between two hubs during these steps.
-    Move(StreamId, Vec<WatchTestAction>),
     /// The stream's client reads this many messages.
     Read(StreamId, usize),
     /// Sets how many messages a stream buffers.
@@ -143,20 +141,6 @@ fn progress_step() -> impl Strategy<Value = WatchTestAction> {
     ]
 }
 
-fn step_with_moves() -> impl Strategy<Value = WatchTestAction> {
-    let meanwhile = prop_oneof![
-        3 => write(),
-        3 => Just(WatchTestAction::Advance),
-        1 => (0i64..3).prop_map(WatchTestAction::Compact),
-    ];
-    let moves = (0..STREAMS, prop::collection::vec(meanwhile, 0..6));
-    prop_oneof![
-        3 => step(),
-        2 => progress_step(),
-        1 => moves.prop_map(|(stream, meanwhile)| WatchTestAction::Move(stream, meanwhile)),
-    ]
-}
-
 /// The state of one randomized test: a store, a watch hub and its clients.
 struct RandomWatchTest {
     world: TestStore,
@@ -255,7 +239,6 @@ impl RandomWatchTest {
             }
             WatchTestAction::Resume(stream, which) => self.resume(*stream, which),
             WatchTestAction::Reopen(stream) => self.reopen(*stream),
-            WatchTestAction::Move(stream, meanwhile) => self.move_stream(*stream, meanwhile)?,
             WatchTestAction::Stall(stream, stalls) => {
                 self.sink.stalling.retain(|other| other != stream);
                 self.sink.stalling.extend(stalls.then_some(*stream));
@@ -306,16 +289,6 @@ impl RandomWatchTest {
         self.sink.partial.remove(&stream);
         self.checker.forget(stream);
         self.hub.open(stream, self.now);
-    }
-
-    /// Takes a stream out of the hub, and returns it after the hub has gone on without it.
-    fn move_stream(&mut self, stream: StreamId, meanwhile: &[WatchTestAction]) -> Result<(), String> {
-        if !self.hub.is_busy(stream) {
-            let moved = self.hub.release(stream);
-            meanwhile.iter().try_for_each(|step| self.perform(step))?;
-            self.hub.adopt(stream, stream, moved, &self.world.view());
-        }
-        Ok(())
     }
 
     fn resume(&mut self, stream: StreamId, which: &Index) {
@@ -427,20 +400,12 @@ proptest! {
 }
 
 #[test]
-fn guarantees_hold_while_streams_move() {
-    let mut runner = TestRunner::deterministic();
-    for hub in [small_hub, streaming_hub].repeat(150) {
-        let steps = prop::collection::vec(step_with_moves(), 160).new_tree(&mut runner);
-        assert_eq!(RandomWatchTest::new(hub(1)).run(&steps.unwrap().current()), Ok(()));
-    }
-}
-
-#[test]
 fn guarantees_hold_while_watches_are_suspended() {
     let mut runner = TestRunner::deterministic();
     for hub in [small_hub, streaming_hub].repeat(150) {
         let suspend = prop::sample::select(vec!["", "b", "z"]).prop_map(WatchTestAction::Suspend);
-        let steps = prop::collection::vec(prop_oneof![8 => step_with_moves(), 1 => suspend], 160).new_tree(&mut runner);
+        let action = prop_oneof![24 => step(), 16 => progress_step(), 5 => suspend];
+        let steps = prop::collection::vec(action, 160).new_tree(&mut runner);
         assert_eq!(RandomWatchTest::new(hub(1)).run(&steps.unwrap().current()), Ok(()));
     }
 }
