@@ -10,9 +10,7 @@ use super::log::LogConfig;
 use super::membership::MembershipConfig;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
-use super::{
-    ConfigError, WalWriteMode, auto_compaction, input, listen_urls, memory_budget, progress_interval, unsigned, urls,
-};
+use super::{ConfigError, auto_compaction, input, listen_urls, memory_budget, progress_interval, unsigned, urls};
 use std::time::Duration;
 
 /// Validates one setting.
@@ -43,7 +41,6 @@ pub(crate) fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| FlowConfig::from_raw(raw).map(drop),
         |raw| memory_budget(raw.get("memory-budget")).map(drop),
         |raw| IoDriver::from_text(raw.get("io-driver")).map(drop),
-        |raw| WalWriteMode::from_text(raw.get("wal-writer")).map(drop),
         |raw| DistributedTracing::from_raw(raw).map(drop),
         |raw| cluster::exists(raw).map(drop),
         |raw| MembershipConfig::from_raw(raw).map(drop),

@@ -161,7 +161,6 @@ pub const FLAGS: &[Flag] = &[
     flag("cpus", "", Text, Used),
     flag("memory-budget", "0", Text, Used),
     flag("io-driver", "auto", Text, Used),
-    flag("wal-writer", "ring", Word, Used),
     flag("wal-pad-batches", "false", Boolean, Used),
     flag("self-repair-limit", "3", Integer, Used),
     flag("scrub-interval", "12h", Duration, Used),

@@ -39,7 +39,6 @@ pub mod security;
 pub mod urls;
 pub mod value_deltas;
 pub mod values;
-mod wal_writer;
 mod yaml;
 
 pub use directories::DirectoryConfig;
@@ -49,7 +48,6 @@ pub use sections::{
     ApiConfig, BootstrapConfig, CompressionConfig, ConnectionConfig, IntegrityConfig, ListenerConfig, MemberConfig,
     RaftConfig, ResourceConfig, StorageConfig, TlsConfig,
 };
-pub use wal_writer::WalWriteMode;
 
 use crate::limits::MEMORY_BUDGET_MIN;
 use auth::AuthConfig;

@@ -9,7 +9,6 @@ use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::value_deltas::ValueDeltas;
 use super::values::{AutoCompaction, CompactionPace, Url};
-use super::wal_writer::WalWriteMode;
 use super::{
     ConfigError, advertised, auto_compaction, boolean, compaction_pace, cpu_list, duration, extensive_metrics,
     listen_urls, memory_budget, progress_interval, quota, streams, unsigned,
@@ -118,8 +117,6 @@ pub struct StorageConfig {
     pub quota_reported: i64,
     /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
-    /// `--wal-writer`.
-    pub wal_writer: WalWriteMode,
     /// `--wal-pad-batches`.
     pub wal_pad_batches: bool,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
@@ -138,7 +135,6 @@ impl StorageConfig {
             quota_bytes: u64::try_from(quota(raw)?).ok(),
             quota_reported: quota(raw)?,
             unsafe_no_fsync: boolean(raw, "unsafe-no-fsync")?,
-            wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
             wal_pad_batches: boolean(raw, "wal-pad-batches")?,
             auto_compaction: auto_compaction(raw)?,
             compaction_pace: compaction_pace(raw)?,

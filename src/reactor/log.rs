@@ -4,31 +4,15 @@
 //! [`LogReactor::begin_iteration`] and [`LogReactor::end_iteration`]. When idle, the loop calls [`LogReactor::wait`],
 //! which sleeps until a disk completion, a ready socket, another thread's wakeup or a timeout. It never spins.
 
-use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
+use super::disk::{DiskOptions, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
 use super::socket_waits::SocketWait;
-use super::{Doorbell, stall, start};
+use super::start::{self, IoDriverKind};
+use super::{Doorbell, stall};
 use crate::limits::{LOG_RING_ENTRIES, STALL_REPORT};
 use ringd_disk::disk::{Disk, DiskCompletion, Operation};
 use std::io;
 use std::time::{Duration, Instant};
-
-/// How the WAL and checkpoints are written: through io_uring or on helper threads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskIoDriverKind {
-    /// An io_uring ring, with the given method for durable writes.
-    Ring(DurableWriteMethod),
-    /// Blocking system calls on threads; needs no io_uring.
-    Threads,
-}
-
-impl Default for DiskIoDriverKind {
-    /// The default driver has the lowest tail latency and CPU use with many writes in flight. With one write in
-    /// flight, all drivers are equally fast.
-    fn default() -> DiskIoDriverKind {
-        DiskIoDriverKind::Ring(DurableWriteMethod::Dsync)
-    }
-}
 
 /// The disk I/O implementation for the WAL and checkpoints, chosen at startup.
 pub enum DiskIoDriver {
@@ -87,12 +71,10 @@ pub struct LogReactor {
 
 impl LogReactor {
     /// Creates a reactor for the calling thread. The senders of its incoming messages wake it through `doorbell`.
-    pub fn new(writer: DiskIoDriverKind, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
-        let disk = match writer {
-            DiskIoDriverKind::Ring(method) => {
-                DiskIoDriver::Ring(Box::new(IoUringDisk::new(options, method, doorbell)?))
-            }
-            DiskIoDriverKind::Threads => DiskIoDriver::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
+    pub fn new(driver: IoDriverKind, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
+        let disk = match driver {
+            IoDriverKind::IoUring => DiskIoDriver::Ring(Box::new(IoUringDisk::new(options, doorbell)?)),
+            IoDriverKind::Epoll => DiskIoDriver::Threads(Box::new(ThreadPoolDisk::new(options, doorbell)?)),
         };
         Ok(LogReactor {
             disk,
@@ -103,17 +85,13 @@ impl LogReactor {
     }
 
     /// Like [`LogReactor::new`], but falls back to threads with a warning if the ring cannot be created.
-    pub fn with_fallback(
-        writer: DiskIoDriverKind,
-        options: DiskOptions,
-        doorbell: &Doorbell,
-    ) -> io::Result<LogReactor> {
-        LogReactor::new(writer, options, doorbell).or_else(|error| match writer {
-            DiskIoDriverKind::Ring(_) => {
+    pub fn with_fallback(driver: IoDriverKind, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
+        LogReactor::new(driver, options, doorbell).or_else(|error| match driver {
+            IoDriverKind::IoUring => {
                 start::log_fallback("log", LOG_RING_ENTRIES, error);
-                LogReactor::new(DiskIoDriverKind::Threads, options, doorbell)
+                LogReactor::new(IoDriverKind::Epoll, options, doorbell)
             }
-            DiskIoDriverKind::Threads => Err(error),
+            IoDriverKind::Epoll => Err(error),
         })
     }
 
@@ -194,7 +172,7 @@ mod tests {
     fn iteration_duration_excludes_earlier_time() {
         const LONG: Duration = Duration::from_secs(60);
         let doorbell = Doorbell::new("log").unwrap();
-        let mut reactor = LogReactor::new(DiskIoDriverKind::Threads, DiskOptions::default(), &doorbell).unwrap();
+        let mut reactor = LogReactor::new(IoDriverKind::Epoll, DiskOptions::default(), &doorbell).unwrap();
         let long_ago = || {
             Instant::now()
                 .checked_sub(LONG)
@@ -213,11 +191,8 @@ mod tests {
     /// One event loop serves a mailbox, a disk and a timer, with each disk I/O driver.
     #[test]
     fn one_wait_serves_messages_completions_and_time() {
-        let mut writers = vec![DiskIoDriverKind::Threads];
-        if has_io_uring() {
-            writers.extend([DurableWriteMethod::Dsync, DurableWriteMethod::Thread].map(DiskIoDriverKind::Ring));
-        }
-        for writer in writers {
+        let ring = has_io_uring().then_some(IoDriverKind::IoUring);
+        for driver in ring.into_iter().chain([IoDriverKind::Epoll]) {
             const COUNT: u64 = 200;
             let directory = tempfile::tempdir().unwrap();
             let doorbells = [Doorbell::new("log").unwrap(), Doorbell::new("serve").unwrap()];
@@ -226,7 +201,7 @@ mod tests {
             let log_doorbell = doorbells[0].clone();
             let path = directory.path().join("log");
             let log = thread::spawn(move || {
-                let mut reactor = LogReactor::new(writer, DiskOptions::default(), &log_doorbell).unwrap();
+                let mut reactor = LogReactor::new(driver, DiskOptions::default(), &log_doorbell).unwrap();
                 let (file, _) = reactor.disk().open(&path, OpenMode::CreateNew).unwrap();
                 let mut completions = Vec::new();
                 let mut answered = 0;

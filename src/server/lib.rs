@@ -58,7 +58,7 @@ use resources::{listen, lock, lock_existing};
 use ringd_api::auth::jwt;
 use ringd_api::repair::initial_check::InitialCheckError;
 use ringd_config::cluster::has_log;
-use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
+use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver};
 use ringd_conversion::ConversionError;
 use ringd_disk::disk::DiskError;
 use ringd_disk::file_system::FileSystem;
@@ -75,9 +75,7 @@ use ringd_peers::startup::client::StartupClient;
 use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
 use ringd_reactor::Doorbell;
 use ringd_reactor::accept::AcceptorThread;
-use ringd_reactor::disk::OsFileSystem;
-use ringd_reactor::disk::{DiskOptions, DurableWriteMethod};
-use ringd_reactor::log::DiskIoDriverKind;
+use ringd_reactor::disk::{DiskOptions, OsFileSystem};
 use ringd_reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
 use ringd_reactor::signals::{self, TerminationSignals};
 use ringd_reactor::socket::BindError;
@@ -405,10 +403,7 @@ impl Server<'_> {
         }
         LogThread {
             role: self.roles.log.clone(),
-            writer: match self.driver {
-                IoDriverKind::IoUring => writer(self.config.storage.wal_writer),
-                IoDriverKind::Epoll => DiskIoDriverKind::Threads,
-            },
+            driver: self.driver,
             disk: DiskOptions {
                 no_fsync: self.config.storage.unsafe_no_fsync,
                 ..DiskOptions::default()
@@ -741,16 +736,6 @@ fn requested_driver(choice: IoDriver) -> Option<IoDriverKind> {
         IoDriver::Auto => None,
         IoDriver::IoUring => Some(IoDriverKind::IoUring),
         IoDriver::Epoll => Some(IoDriverKind::Epoll),
-    }
-}
-
-/// Maps `--wal-writer` to a disk I/O driver.
-fn writer(choice: WalWriteMode) -> DiskIoDriverKind {
-    match choice {
-        WalWriteMode::Ring => DiskIoDriverKind::Ring(DurableWriteMethod::Dsync),
-        WalWriteMode::RingLinked => DiskIoDriverKind::Ring(DurableWriteMethod::LinkedSync),
-        WalWriteMode::RingHelper => DiskIoDriverKind::Ring(DurableWriteMethod::Thread),
-        WalWriteMode::Threads => DiskIoDriverKind::Threads,
     }
 }
 

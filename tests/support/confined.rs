@@ -38,13 +38,10 @@ pub fn has_io_uring() -> bool {
         .is_ok()
 }
 
-/// The `--io-driver` flag for a test of this `--wal-writer`. Without it, a ring writer silently becomes `threads` where
-/// io_uring is unavailable; this reports a skip there.
-pub fn driver_for_wal_writer(writer: &str) -> Option<&'static str> {
-    match writer {
-        "threads" => Some("--io-driver=auto"),
-        _ => has_io_uring().then_some("--io-driver=io_uring"),
-    }
+/// The `--io-driver` flag of each driver that a server can use here. Reports a skip if io_uring is not among them.
+pub fn io_driver_flags() -> impl Iterator<Item = &'static str> {
+    let io_uring = has_io_uring().then_some("--io-driver=io_uring");
+    io_uring.into_iter().chain(["--io-driver=epoll"])
 }
 
 /// Makes `io_uring_setup` fail with this error number, by a seccomp filter as container engines install one.

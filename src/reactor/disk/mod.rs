@@ -23,7 +23,7 @@ mod workers;
 pub(super) use blocking::{IoProgress, after_read, read as read_at};
 pub use file_system::OsFileSystem;
 pub(super) use files::{OpenFile, open};
-pub use ring_disk::{DurableWriteMethod, IoUringDisk};
+pub use ring_disk::IoUringDisk;
 pub use thread_disk::ThreadPoolDisk;
 
 /// Options common to the io_uring disk and the thread-based disk.

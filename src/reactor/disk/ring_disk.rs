@@ -27,17 +27,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How a write is made durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DurableWriteMethod {
-    /// One io_uring write with RWF_DSYNC. Falls back to `LinkedSync` where the file system may ignore that flag.
-    Dsync,
-    /// A write and an fdatasync, submitted as linked io_uring entries.
-    LinkedSync,
-    /// `pwritev2(RWF_DSYNC)` on a helper thread, or a write and an fdatasync where the file system may ignore the flag.
-    Thread,
-}
-
 /// `user_data` of the poll on the wakeup eventfd. Others are a key in `in_flight` times two, plus one for a sync.
 const DOORBELL: u64 = u64::MAX;
 /// Set in the `user_data` of a poll on a socket, together with its key in `sockets`.
@@ -49,7 +38,6 @@ pub struct IoUringDisk {
     doorbell: Doorbell,
     doorbell_armed: bool,
     options: DiskOptions,
-    method: DurableWriteMethod,
     /// The kernel has cancelled an io_uring operation for lack of a worker thread. Such cancellations are slow, so from
     /// then on helper threads run all operations.
     lacks_workers: bool,
@@ -101,7 +89,7 @@ enum IoUringFileOpKind {
 
 impl IoUringDisk {
     /// Creates a disk whose waits also end when another thread wakes the calling one through `doorbell`.
-    pub fn new(options: DiskOptions, method: DurableWriteMethod, doorbell: &Doorbell) -> io::Result<IoUringDisk> {
+    pub fn new(options: DiskOptions, doorbell: &Doorbell) -> io::Result<IoUringDisk> {
         let ring = ring::build(LOG_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
         Ok(IoUringDisk {
@@ -109,7 +97,6 @@ impl IoUringDisk {
             doorbell: doorbell.clone(),
             doorbell_armed: false,
             options,
-            method,
             lacks_workers: false,
             files: FileTable::default(),
             workers: DiskWorkerThreads::start(options, doorbell)?,
@@ -179,9 +166,7 @@ impl IoUringDisk {
             Operation::Read { .. } => true,
             // The kernel's workers have one queue. A WAL write must not wait in it while all of them wait for the disk
             // of the page file.
-            Operation::Write { durable: true, .. } => {
-                self.method != DurableWriteMethod::Thread && self.in_flight.len() < KERNEL_WORKERS_MIN
-            }
+            Operation::Write { durable: true, .. } => self.in_flight.len() < KERNEL_WORKERS_MIN,
             Operation::Sync { .. } => !self.options.no_fsync,
             Operation::Write { .. } | Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
             _ => false,
@@ -218,7 +203,7 @@ impl IoUringDisk {
 
     /// The submission entries for the remainder of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
-        let (method, syncs) = (self.method, !self.options.no_fsync);
+        let syncs = !self.options.no_fsync;
         let Some(IoUringFileOperation { file, kind, .. }) = &mut self.in_flight[key].transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
@@ -240,7 +225,7 @@ impl IoUringDisk {
                 let (position, rest) = (*offset + *done as u64, &buffer[*done..]);
                 let durable = *durable && syncs;
                 let write = opcode::Write::new(fd, rest.as_ptr(), length_of(rest)).offset(position);
-                if durable && (method == DurableWriteMethod::LinkedSync || !file.guarantees.honours_dsync) {
+                if durable && !file.guarantees.honours_dsync {
                     let write = write
                         .build()
                         .user_data(user_data)

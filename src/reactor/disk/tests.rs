@@ -1,6 +1,6 @@
 //! Runs every operation on real files, with each disk implementation.
 
-use super::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
+use super::{DiskOptions, IoUringDisk, ThreadPoolDisk};
 use crate::Doorbell;
 use crate::test_support::has_io_uring;
 use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
@@ -8,7 +8,7 @@ use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Op
 use std::path::Path;
 use std::time::Duration;
 
-/// Runs `check` on each disk implementation and durable write method, each in a directory of its own.
+/// Runs `check` on each disk implementation, each in a directory of its own.
 fn on_each_disk(check: impl Fn(&mut dyn Disk, &Path)) {
     let buffered = DiskOptions {
         direct: false,
@@ -18,22 +18,11 @@ fn on_each_disk(check: impl Fn(&mut dyn Disk, &Path)) {
         no_fsync: true,
         ..DiskOptions::default()
     };
-    let mut ring_methods = vec![
-        DurableWriteMethod::Dsync,
-        DurableWriteMethod::LinkedSync,
-        DurableWriteMethod::Thread,
-    ];
-    if !has_io_uring() {
-        ring_methods.clear();
-    }
     for options in [DiskOptions::default(), buffered, unsynced] {
-        for &method in &ring_methods {
+        if has_io_uring() {
             let directory = tempfile::tempdir().unwrap();
             let doorbell = Doorbell::new("test").unwrap();
-            check(
-                &mut IoUringDisk::new(options, method, &doorbell).unwrap(),
-                directory.path(),
-            );
+            check(&mut IoUringDisk::new(options, &doorbell).unwrap(), directory.path());
         }
         let directory = tempfile::tempdir().unwrap();
         let doorbell = Doorbell::new("test").unwrap();
@@ -274,7 +263,7 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("dropped");
     let doorbell = Doorbell::new("test").unwrap();
-    let mut disk = IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap();
+    let mut disk = IoUringDisk::new(DiskOptions::default(), &doorbell).unwrap();
     let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
     for token in 0..300 {
         let (offset, buffer) = (token * ALIGNMENT as u64, filled(ALIGNMENT, 3));
@@ -299,7 +288,7 @@ fn park_returns_on_doorbell_timeout_and_completion() {
     }
     let directory = tempfile::tempdir().unwrap();
     let doorbell = Doorbell::new("test").unwrap();
-    let mut disk = IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap();
+    let mut disk = IoUringDisk::new(DiskOptions::default(), &doorbell).unwrap();
     let start = std::time::Instant::now();
     disk.park(Some(Duration::from_millis(20)), || false);
     assert!(start.elapsed() >= Duration::from_millis(20));

@@ -134,8 +134,9 @@ impl SocketHandle {
 mod tests {
     use super::*;
     use crate::Doorbell;
-    use crate::disk::{DiskOptions, DurableWriteMethod};
-    use crate::log::{DiskIoDriverKind, LogReactor};
+    use crate::disk::DiskOptions;
+    use crate::log::LogReactor;
+    use crate::start::IoDriverKind;
     use crate::test_support::has_io_uring;
     use ringd_disk::disk::Disk;
     use std::io::{Read, Write};
@@ -146,8 +147,8 @@ mod tests {
 
     /// Runs `test` on each I/O driver, with a socket and its peer.
     fn on_drivers(test: impl Fn(LogReactor, PolledSocket, UnixStream)) {
-        let ring = has_io_uring().then_some(DiskIoDriverKind::Ring(DurableWriteMethod::Dsync));
-        for driver in ring.into_iter().chain([DiskIoDriverKind::Threads]) {
+        let ring = has_io_uring().then_some(IoDriverKind::IoUring);
+        for driver in ring.into_iter().chain([IoDriverKind::Epoll]) {
             let reactor = LogReactor::new(driver, DiskOptions::default(), &Doorbell::new("log").unwrap()).unwrap();
             let (socket, peer) = UnixStream::pair().unwrap();
             socket.set_nonblocking(true).unwrap();

@@ -32,7 +32,8 @@ use ringd_reactor::allocator::{self, WorkBurstEndDetector};
 use ringd_reactor::cpu_shortage::CpuShortageMeter;
 use ringd_reactor::disk::DiskOptions;
 use ringd_reactor::limits::{BURST_BYTES, BURST_POLL_INTERVAL};
-use ringd_reactor::log::{DiskIoDriverKind, LogReactor};
+use ringd_reactor::log::LogReactor;
+use ringd_reactor::start::IoDriverKind;
 use ringd_reactor::{Doorbell, huge_page, roles, stall, time_slice};
 use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::state::members;
@@ -61,8 +62,8 @@ pub(crate) struct LogCoreMailboxes {
 pub(crate) struct LogThread {
     /// The thread's name and CPUs.
     pub role: roles::ThreadPlacement,
-    /// The disk I/O driver.
-    pub writer: DiskIoDriverKind,
+    /// The I/O driver.
+    pub driver: IoDriverKind,
     /// Options of the disk I/O driver.
     pub disk: DiskOptions,
     /// The CPUs that the thread and its helpers use during startup, when the other threads are idle or waiting for it.
@@ -248,7 +249,7 @@ impl LogThread {
     }
 
     fn reactor(&self) -> Result<LogReactor, DiskError> {
-        LogReactor::with_fallback(self.writer, self.disk, &self.doorbell).map_err(|source| DiskError {
+        LogReactor::with_fallback(self.driver, self.disk, &self.doorbell).map_err(|source| DiskError {
             operation: "set up the disk for",
             path: self.boot.data_directory.clone(),
             source,

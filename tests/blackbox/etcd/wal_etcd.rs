@@ -6,7 +6,7 @@ use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion, OpenMode, Operation};
 use ringd_disk::memory::MemoryDisk;
 use ringd_reactor::Doorbell;
-use ringd_reactor::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
+use ringd_reactor::disk::{DiskOptions, IoUringDisk, ThreadPoolDisk};
 use ringd_storage::wal::{self, ConfState, Entry, HardState, Metadata, Options, RecoveredWal, Snapshot, Writer};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -357,5 +357,5 @@ fn wal_round_trips_on_io_uring() {
         return;
     }
     let doorbell = Doorbell::new("test").unwrap();
-    on_a_real_disk(|| IoUringDisk::new(DiskOptions::default(), DurableWriteMethod::Dsync, &doorbell).unwrap());
+    on_a_real_disk(|| IoUringDisk::new(DiskOptions::default(), &doorbell).unwrap());
 }

@@ -239,14 +239,8 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
 fn failed_wal_write_is_fatal_and_logs_the_file() {
     /// The server's RLIMIT_FSIZE. The page file and the log output stay below it.
     const FILE_BYTES: u64 = 2 << 20;
-    for writer in ["ring", "ring-linked", "ring-helper", "threads"] {
-        let Some(driver) = confined::driver_for_wal_writer(writer) else {
-            continue;
-        };
-        let mut server = Server::start(
-            Program::Ringd,
-            &[&format!("--wal-writer={writer}"), driver, "--max-wals=5"],
-        );
+    for driver in confined::io_driver_flags() {
+        let mut server = Server::start(Program::Ringd, &[driver, "--max-wals=5"]);
         let accepted = block_on(async {
             let channel = server.channel().await;
             limit_file_size(server.process_id(), FILE_BYTES);
@@ -266,20 +260,20 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
             };
             // The process may exit before it responds, or before it receives the request.
             let stopped = refusal.message == "etcdserver: server stopped" || refusal.code == Status::TRANSPORT;
-            assert!(stopped, "{writer}: {refusal:?}");
+            assert!(stopped, "{driver}: {refusal:?}");
             accepted
         });
-        assert_eq!(server.wait_for_exit().code(), Some(1), "{writer}");
+        assert_eq!(server.wait_for_exit().code(), Some(1), "{driver}");
         let log = server.log();
         // A checkpoint may meet the limit first, which is not fatal.
         let line = (log.lines()).find(|line| line.contains("(os error 27)") && line.contains("\"fatal\""));
-        let line = line.unwrap_or_else(|| panic!("{writer}: the errno is not logged: {log}"));
+        let line = line.unwrap_or_else(|| panic!("{driver}: the errno is not logged: {log}"));
         let wal = server.data_directory().join("member/wal");
         let names = |file: std::fs::DirEntry| line.contains(&file.path().display().to_string());
         let mut files = std::fs::read_dir(wal).expect("the WAL directory");
         assert!(
             files.any(|file| names(file.expect("a file"))),
-            "{writer}: no file is named: {line}"
+            "{driver}: no file is named: {line}"
         );
         server.restart();
         server.with_channel(async |channel| {
@@ -288,7 +282,7 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
                 assert_eq!(
                     value,
                     Some(vec![key as u8; VALUE_BYTES]),
-                    "{writer}: {key} was acknowledged"
+                    "{driver}: {key} was acknowledged"
                 );
             }
         });

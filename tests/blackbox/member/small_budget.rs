@@ -214,7 +214,7 @@ fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
         return;
     };
     let wal = format!("--wal-dir={}", files.path().join("wal").display());
-    let server = Server::start(Program::Ringd, &[&wal, "--wal-writer=threads"]);
+    let server = Server::start(Program::Ringd, &[&wal, "--io-driver=epoll"]);
     let get = |path| server.http_body(path).expect("a response");
     let healthy = get("/readyz?verbose");
     assert!(!healthy.contains("apply_progress") && get("/metrics").contains("\nringd_apply_stalled 0\n"));

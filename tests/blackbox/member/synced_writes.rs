@@ -6,19 +6,12 @@ use support::{confined, etcd};
 
 const PUTS: usize = 50;
 
-fn acknowledged_writes_are_synced(writer: &str) {
-    let Some(driver) = confined::driver_for_wal_writer(writer) else {
-        return;
-    };
+fn acknowledged_writes_are_synced(driver: &str) {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
     files.record_wal_writes();
-    let mut server = Server::start_in(
-        files.path(),
-        Program::Ringd,
-        &[&format!("--wal-writer={writer}"), driver],
-    );
+    let mut server = Server::start_in(files.path(), Program::Ringd, &[driver]);
     server.with_channel(async |channel| {
         for key in 0..PUTS {
             let key = format!("key/{key:02}");
@@ -41,23 +34,15 @@ fn acknowledged_writes_are_synced(writer: &str) {
 }
 
 #[test]
-fn ring_writer_syncs_before_acknowledging() {
-    acknowledged_writes_are_synced("ring");
+fn io_uring_syncs_before_acknowledging() {
+    if confined::has_io_uring() {
+        acknowledged_writes_are_synced("--io-driver=io_uring");
+    }
 }
 
 #[test]
-fn linked_ring_writer_syncs_before_acknowledging() {
-    acknowledged_writes_are_synced("ring-linked");
-}
-
-#[test]
-fn ring_helper_writer_syncs_before_acknowledging() {
-    acknowledged_writes_are_synced("ring-helper");
-}
-
-#[test]
-fn thread_writer_syncs_before_acknowledging() {
-    acknowledged_writes_are_synced("threads");
+fn epoll_syncs_before_acknowledging() {
+    acknowledged_writes_are_synced("--io-driver=epoll");
 }
 
 #[test]

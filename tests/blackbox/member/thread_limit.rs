@@ -82,12 +82,7 @@ fn start_limited(server: &Server, log: &Path) -> Option<KillOnDrop> {
 
 fn puts_succeed(parent: &Path, after_each: impl Fn(&str)) {
     let cpus = format!("--cpus={}", CpuSet::of_this_thread().expect("a mask").cpus()[0]);
-    let flags = [
-        &cpus,
-        "--wal-writer=ring-linked",
-        "--io-driver=auto",
-        "--memory-budget=64MiB",
-    ];
+    let flags = [&cpus, "--io-driver=auto", "--memory-budget=64MiB"];
     let value = incompressible(0, 500_000);
     let mut server = Server::start_in(parent, Program::Ringd, &flags);
     server.put("stored", &value);
@@ -120,12 +115,12 @@ fn puts_succeed(parent: &Path, after_each: impl Fn(&str)) {
     });
 }
 
-/// The kernel cancels both a direct WAL write and the sync that is linked to it.
 #[test]
-fn cancelled_linked_sync_is_noticed() {
+fn cancelled_direct_write_is_noticed() {
     puts_succeed(&std::env::temp_dir(), |_| {});
 }
 
+/// FUSE may ignore RWF_DSYNC, so a sync is linked to each WAL write.
 #[test]
 fn writes_are_synced_when_the_kernel_cancels_them() {
     let Some(files) = PassThroughFuseMount::mount_for_all_users() else {
