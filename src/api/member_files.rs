@@ -12,9 +12,9 @@ use ringd_log_core::boot::directory::snap_directory;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::serve;
 use ringd_tls::TlsContext;
-use std::fs::OpenOptions;
-use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,11 +131,12 @@ impl MemberFiles {
 
 /// Tries to create a file that has no name, and so leaves no trace.
 fn has_no_inode(directory: &Path) -> bool {
-    let created = OpenOptions::new()
-        .write(true)
-        .custom_flags(libc::O_TMPFILE)
-        .open(directory);
-    created.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+    let created = rustix::fs::open(
+        directory,
+        OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    );
+    matches!(created, Err(Errno::NOSPC | Errno::DQUOT))
 }
 
 fn volume_usage(directory: &'static str, path: &Path) -> Option<VolumeUsage> {

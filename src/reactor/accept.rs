@@ -7,9 +7,11 @@
 
 use super::activity::ThreadActivity;
 use super::activity::progress::Progress;
+use super::eventfd::poll;
 use super::mailbox::{self, SendError};
 use super::{Doorbell, ListenSocket, start};
 use crate::limits::{ACCEPTED_QUEUE, DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
+use rustix::event::{PollFd, PollFlags};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -186,23 +188,19 @@ fn wait(
     control: &AcceptorFlags,
     accepts_clients: bool,
 ) {
-    let entry = |fd| libc::pollfd {
-        fd,
-        events: libc::POLLIN,
-        revents: 0,
-    };
     let listeners = listeners
         .iter()
         .filter(|(_, placement)| accepts_clients || *placement == ConnectionPlacement::FirstCore);
-    let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
-    entries.push(entry(doorbell.as_raw_fd()));
+    let mut entries: Vec<_> = listeners
+        .map(|(listener, _)| PollFd::new(listener, PollFlags::IN))
+        .collect();
+    entries.push(PollFd::new(doorbell, PollFlags::IN));
     doorbell.about_to_sleep();
     if !control.stop.load(Ordering::Acquire) && control.accepts_clients.load(Ordering::Acquire) == accepts_clients {
-        // SAFETY: the pointer and the length describe `entries`, which outlives the call.
-        unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) };
+        poll(&mut entries, None);
     }
     doorbell.awake();
-    if entries.last().is_some_and(|entry| entry.revents != 0) {
+    if entries.last().is_some_and(|entry| !entry.revents().is_empty()) {
         doorbell.clear();
     }
 }

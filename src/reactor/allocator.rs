@@ -5,6 +5,7 @@
 //! and then cost a page fault for every 4 KiB. A small memory budget has no space for such free memory, so a member
 //! with one accepts those costs.
 
+use super::activity::ThreadCpuClock;
 use crate::limits::{BURST_POLL_INTERVAL, RETAIN_FREE_MEMORY_BUDGET_MIN};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,13 +63,13 @@ fn run_trimmer(mut budget: u64, memory_budget: impl Fn() -> u64) {
     // mimalloc ignores a collection on a thread that has never allocated.
     drop(std::hint::black_box(Box::new(0u8)));
     loop {
-        let before = process_cpu_time();
+        let before = ThreadCpuClock::PROCESS.cpu_time();
         thread::park_timeout(TRIM_INTERVAL);
         let previous = std::mem::replace(&mut budget, memory_budget());
         if budget != previous {
             configure_purging(budget);
         }
-        let is_idle = process_cpu_time() < before + TRIM_IDLE_CPU_TIME;
+        let is_idle = ThreadCpuClock::PROCESS.cpu_time() < before + TRIM_IDLE_CPU_TIME;
         if IS_TRIM_REQUESTED.swap(false, Ordering::AcqRel) || is_idle || is_near(budget) {
             mimalloc::collect(true);
         }
@@ -81,13 +82,6 @@ fn is_near(budget: u64) -> bool {
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     kibibytes.is_some_and(|kibibytes| kibibytes << 10 > budget / 4 * 3)
-}
-
-fn process_cpu_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` outlives the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Returns free memory to the OS. The system calls run on another thread, since they take 0.1 s per gigabyte.

@@ -9,7 +9,7 @@ use super::socket_waits::SocketWaits;
 use super::stall;
 use super::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,16 +123,16 @@ impl Doorbell {
         self.about_to_sleep();
         if has_work() {
             sockets.poll(Duration::ZERO);
-        } else if sockets.poll_with(Some(self.as_raw_fd()), timeout) {
+        } else if sockets.poll_with(Some(self.as_fd()), timeout) {
             self.doorbell.event.consume();
         }
         self.awake();
     }
 }
 
-impl AsRawFd for Doorbell {
-    fn as_raw_fd(&self) -> RawFd {
-        self.doorbell.event.as_raw_fd()
+impl AsFd for Doorbell {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.doorbell.event.as_fd()
     }
 }
 

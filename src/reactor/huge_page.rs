@@ -4,6 +4,8 @@
 //! segment separately, and a long write can exceed the device's segment limit and be split. A huge page is one segment.
 
 use ringd_disk::buffer::AlignedBuffer;
+use rustix::mm::{Advice, madvise};
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 /// The size of a transparent huge page on x86-64, and on arm64 with 4 KiB pages.
 pub const HUGE_PAGE_BYTES: usize = 2 << 20;
@@ -13,22 +15,23 @@ pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 pub fn buffer() -> AlignedBuffer {
     let mut buffer = AlignedBuffer::zeroed_with_alignment(HUGE_PAGE_BYTES, HUGE_PAGE_BYTES);
     let address = buffer.as_mut_ptr();
+    // The allocator disables huge pages for the whole process. A page that is already mapped is not affected. Any
+    // failure here only leaves the buffer in ordinary pages.
+    let was_disabled = transparent_huge_pages_are_disabled() == Ok(true);
+    if was_disabled {
+        let _ = disable_transparent_huge_pages(false);
+    }
     // SAFETY: the range is the buffer's own private anonymous memory, which reads as zeros both before and after it is
-    // dropped from the page tables. The `prctl` calls take no pointers.
+    // dropped from the page tables.
     unsafe {
-        // The allocator disables huge pages for the whole process. A page that is already mapped is not affected.
-        let was_disabled = libc::prctl(libc::PR_GET_THP_DISABLE, 0usize, 0usize, 0usize, 0usize) == 1;
-        if was_disabled {
-            libc::prctl(libc::PR_SET_THP_DISABLE, 0usize, 0usize, 0usize, 0usize);
-        }
-        if libc::madvise(address.cast(), HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE) == 0 {
+        if madvise(address.cast(), HUGE_PAGE_BYTES, Advice::LinuxHugepage).is_ok() {
             // Reused memory already has small pages.
-            libc::madvise(address.cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
+            let _ = madvise(address.cast(), HUGE_PAGE_BYTES, Advice::LinuxDontNeed);
             address.write_volatile(0);
         }
-        if was_disabled {
-            libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize);
-        }
+    }
+    if was_disabled {
+        let _ = disable_transparent_huge_pages(true);
     }
     buffer
 }

@@ -118,7 +118,7 @@ fn enter_with(ring: &IoUring, sleep: Option<Option<Duration>>, flags: EnterFlags
 
 /// Pins the kernel's io-wq workers to the calling thread's CPUs. The workers belong to the thread, not to `ring`.
 pub(super) fn confine_kernel_workers(ring: &IoUring) {
-    let confined = CpuSet::of_this_thread().and_then(|cpus| ring.submitter().register_iowq_aff(cpus.mask()));
+    let confined = CpuSet::of_this_thread().and_then(|cpus| ring.submitter().register_iowq_aff(&cpus.mask()));
     if let Err(error) = confined {
         tracing::debug!("failed to pin the kernel's io_uring workers: {error}");
     }
@@ -144,7 +144,7 @@ mod tests {
     use crate::eventfd::EventFd;
     use crate::test_support::has_io_uring;
     use io_uring::opcode;
-    use std::os::fd::AsRawFd;
+    use std::os::fd::{AsFd, AsRawFd};
 
     /// The rings of older kernels, which sleep in `ppoll`, can be created on newer ones too.
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         let older = [COOPERATIVE, PLAIN].into_iter().flat_map(|flags| build_with(flags, 8));
         for mut ring in older.chain([build(8).unwrap()]) {
             let event = EventFd::new().unwrap();
-            let poll = opcode::PollAdd::new(types::Fd(event.as_raw_fd()), libc::POLLIN as u32).multi(true);
+            let poll = opcode::PollAdd::new(types::Fd(event.as_fd().as_raw_fd()), libc::POLLIN as u32).multi(true);
             // SAFETY: the entry holds no pointers.
             unsafe { ring.submission().push(&poll.build()) }.unwrap();
             enter(&mut ring, Some(Some(Duration::from_millis(1))));

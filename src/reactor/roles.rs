@@ -6,6 +6,8 @@
 
 use crate::limits::{CORES_DEFAULT_MAX, CORES_UNPINNED_MAX};
 use ringd_config::cpu_list;
+use rustix::process::getpid;
+use rustix::thread::{self, sched_getaffinity, sched_setaffinity};
 use std::fmt;
 
 /// Without `--cores` or `--cpus`, a member uses one core for this much of the memory budget, because the buffers and
@@ -14,63 +16,46 @@ const CORE_BUDGET_BYTES: u64 = 128 << 20;
 
 /// A set of CPUs.
 #[derive(Clone)]
-pub struct CpuSet(libc::cpu_set_t);
+pub struct CpuSet(thread::CpuSet);
 
 impl CpuSet {
     /// The CPUs the calling thread may run on.
     pub fn of_this_thread() -> std::io::Result<CpuSet> {
-        CpuSet::of_thread(0)
+        Ok(CpuSet(sched_getaffinity(None)?))
     }
 
     /// The CPUs that the whole process may run on: those of the main thread, which is never pinned to a single CPU.
     pub fn of_this_process() -> std::io::Result<CpuSet> {
-        CpuSet::of_thread(std::process::id().cast_signed())
-    }
-
-    fn of_thread(id: libc::pid_t) -> std::io::Result<CpuSet> {
-        let mut set = CpuSet::of(&[]);
-        // SAFETY: the pointer and the size describe `set`.
-        let result = unsafe { libc::sched_getaffinity(id, size_of::<libc::cpu_set_t>(), &mut set.0) };
-        if result == 0 {
-            Ok(set)
-        } else {
-            Err(std::io::Error::last_os_error())
-        }
+        Ok(CpuSet(sched_getaffinity(Some(getpid()))?))
     }
 
     /// The set of these CPUs.
     pub fn of(cpus: &[usize]) -> CpuSet {
-        // SAFETY: cpu_set_t is a bit mask, for which zeros are a valid value.
-        let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+        let mut set = thread::CpuSet::new();
         for &cpu in cpus {
             assert!(
-                cpu < libc::CPU_SETSIZE as usize,
+                cpu < thread::CpuSet::MAX_CPU,
                 "CPU {cpu} is too large for a CPU affinity mask"
             );
-            // SAFETY: `cpu` is within the mask.
-            unsafe { libc::CPU_SET(cpu, &mut set) };
+            set.set(cpu);
         }
         CpuSet(set)
     }
 
     /// The CPUs in ascending order.
     pub fn cpus(&self) -> Vec<usize> {
-        // SAFETY: every CPU number tested is within the mask.
-        (0..libc::CPU_SETSIZE as usize)
-            .filter(|&cpu| unsafe { libc::CPU_ISSET(cpu, &self.0) })
-            .collect()
+        (0..thread::CpuSet::MAX_CPU).filter(|&cpu| self.0.is_set(cpu)).collect()
     }
 
-    /// The raw CPU affinity mask, for system calls.
-    pub(super) fn mask(&self) -> &libc::cpu_set_t {
-        &self.0
+    /// The set as the type that `io_uring` takes.
+    pub(super) fn mask(&self) -> libc::cpu_set_t {
+        // SAFETY: both types are the kernel's bit mask, for which any value is valid.
+        unsafe { std::mem::transmute::<thread::CpuSet, libc::cpu_set_t>(self.0) }
     }
 
     /// Pins the calling thread and its future threads to the set. A failure is harmless and only logged.
     pub fn pin_this_thread(&self) {
-        // SAFETY: the pointer and the size describe the set; 0 is the calling thread.
-        if unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &self.0) } != 0 {
-            let error = std::io::Error::last_os_error();
+        if let Err(error) = sched_setaffinity(None, &self.0) {
             tracing::warn!("failed to pin a thread to CPUs {:?}: {error}", self.cpus());
         }
     }

@@ -1,6 +1,7 @@
 //! Waits for termination signals, ignores signals that would kill the process silently, and keeps the fatal ones from
 //! dumping its memory.
 
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
 
 /// SIGTERM and SIGINT, blocked so that a thread can wait for them.
@@ -75,16 +76,10 @@ pub fn ignore_file_size_signal() -> io::Result<()> {
 ///
 /// `PR_SET_DUMPABLE` would do that too, but would also hide the process's files in `/proc` from its own user's tools.
 pub fn disable_core_dumps() {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: `limit` outlives the calls. Neither can fail, since lowering a soft limit needs no privilege.
-    unsafe {
-        libc::getrlimit(libc::RLIMIT_CORE, &mut limit);
-        limit.rlim_cur = 0;
-        libc::setrlimit(libc::RLIMIT_CORE, &limit);
-    }
+    let mut limit = getrlimit(Resource::Core);
+    limit.current = Some(0);
+    // Lowering a soft limit needs no privilege, so this cannot fail.
+    let _ = setrlimit(Resource::Core, limit);
     // The kernel ignores the limit if it pipes cores to a handler, so that gets one without memory. Sandboxes and
     // kernels without core dumps lack the file.
     let _ = std::fs::write("/proc/self/coredump_filter", "0");

@@ -1,12 +1,14 @@
 //! Listening sockets, bound as etcd binds them, and blocking dials.
 
+use super::eventfd::poll;
 use crate::limits::ACCEPT_BACKLOG;
 use crate::limits::client::DIAL_STAGGER;
+use rustix::event::{PollFd, PollFlags};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -129,9 +131,9 @@ impl ListenSocket {
     }
 }
 
-impl AsRawFd for ListenSocket {
-    fn as_raw_fd(&self) -> RawFd {
-        self.socket.as_raw_fd()
+impl AsFd for ListenSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 
@@ -253,16 +255,9 @@ pub fn connect_any(addresses: &[SockAddr], deadline: Instant) -> io::Result<Sock
 
 /// Waits for a socket that is connected or has failed; `None` after the timeout or a signal.
 fn first_writable(sockets: &[Socket], timeout: Duration) -> Option<usize> {
-    let entry = |socket: &Socket| libc::pollfd {
-        fd: socket.as_raw_fd(),
-        events: libc::POLLOUT,
-        revents: 0,
-    };
-    let mut entries: Vec<_> = sockets.iter().map(entry).collect();
-    let milliseconds = i32::try_from(timeout.as_millis() + 1).unwrap_or(i32::MAX);
-    // SAFETY: the pointer and the length describe `entries`, which outlives the call.
-    unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, milliseconds) };
-    entries.iter().position(|entry| entry.revents != 0)
+    let mut entries = Vec::from_iter(sockets.iter().map(|socket| PollFd::new(socket, PollFlags::OUT)));
+    poll(&mut entries, Some(timeout));
+    entries.iter().position(|entry| !entry.revents().is_empty())
 }
 
 fn bind_error(address: ListenAddress, source: io::Error) -> BindError {

@@ -1,9 +1,14 @@
 //! Waits for the readiness of sockets, on a thread that has no executor.
 
 use super::eventfd::poll;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use rustix::event::{PollFd, PollFlags};
+use smallvec::SmallVec;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Descriptors that are polled without an allocation. The peer streams of a large cluster fit.
+const INLINE_DESCRIPTORS: usize = 64;
 
 /// One wait for a socket's readiness. The event loop ends it by dropping it, so the waits of a loop that is replaced
 /// end too. It keeps the socket open, so the descriptor cannot be reused meanwhile.
@@ -13,15 +18,15 @@ pub struct SocketWait(Arc<WaitTarget>);
 #[derive(Debug)]
 struct WaitTarget {
     socket: Arc<OwnedFd>,
-    events: libc::c_short,
+    events: PollFlags,
 }
 
 impl SocketWait {
-    pub(super) fn descriptor(&self) -> RawFd {
-        self.0.socket.as_raw_fd()
+    pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
+        self.0.socket.as_fd()
     }
 
-    pub(super) fn events(&self) -> libc::c_short {
+    pub(super) fn events(&self) -> PollFlags {
         self.0.events
     }
 }
@@ -33,7 +38,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    pub(super) fn new(socket: &Arc<OwnedFd>, events: libc::c_short) -> Readiness {
+    pub(super) fn new(socket: &Arc<OwnedFd>, events: PollFlags) -> Readiness {
         let socket = socket.clone();
         Readiness {
             target: Arc::new(WaitTarget { socket, events }),
@@ -63,7 +68,6 @@ impl Readiness {
 #[derive(Default)]
 pub struct SocketWaits {
     waits: Vec<SocketWait>,
-    descriptors: Vec<libc::pollfd>,
 }
 
 impl SocketWaits {
@@ -79,14 +83,14 @@ impl SocketWaits {
     }
 
     /// Like [`Self::poll`], but also ends the sleep if `other` is readable, and returns whether it is.
-    pub(super) fn poll_with(&mut self, other: Option<RawFd>, timeout: Option<Duration>) -> bool {
+    pub(super) fn poll_with(&mut self, other: Option<BorrowedFd<'_>>, timeout: Option<Duration>) -> bool {
         let waits = self.waits.iter().map(|wait| (wait.descriptor(), wait.events()));
-        let all = waits.chain(other.map(|descriptor| (descriptor, libc::POLLIN)));
-        self.descriptors.clear();
-        self.descriptors
-            .extend(all.map(|(fd, events)| libc::pollfd { fd, events, revents: 0 }));
-        poll(&mut self.descriptors, timeout);
-        let mut are_ready = self.descriptors.iter().map(|polled| polled.revents != 0);
+        let all = waits.chain(other.map(|descriptor| (descriptor, PollFlags::IN)));
+        let all = all.map(|(descriptor, events)| PollFd::from_borrowed_fd(descriptor, events));
+        let mut polled: SmallVec<[_; INLINE_DESCRIPTORS]> = all.collect();
+        poll(&mut polled, timeout);
+        let are_ready = polled.into_iter().map(|polled| !polled.revents().is_empty());
+        let mut are_ready = SmallVec::<[_; INLINE_DESCRIPTORS]>::from_iter(are_ready).into_iter();
         self.waits.retain(|_| are_ready.next() == Some(false));
         are_ready.next() == Some(true)
     }

@@ -2,6 +2,7 @@
 
 use super::ring;
 use crate::limits::{LOG_RING_ENTRIES, SERVE_RING_ENTRIES};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
 
 /// How event loops wait for sockets and files.
@@ -63,20 +64,20 @@ pub enum ReactorStartError {
 }
 
 /// Raises the limit on open files to its hard limit.
-pub fn raise_descriptor_limit() -> io::Result<()> {
-    raise(libc::RLIMIT_NOFILE).map(drop)
+pub fn raise_descriptor_limit() {
+    raise(Resource::Nofile);
 }
 
 /// Chooses the I/O driver for the log core and `serve_cores` serve cores, and raises resource limits to their
 /// hard limits. If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads
 /// start.
 pub fn choose(requested: Option<IoDriverKind>, serve_cores: usize) -> Result<IoDriverKind, ReactorStartError> {
-    raise_descriptor_limit()?;
+    raise_descriptor_limit();
     if requested == Some(IoDriverKind::Epoll) {
         return Ok(IoDriverKind::Epoll);
     }
     // Some kernels count rings as locked memory.
-    raise(libc::RLIMIT_MEMLOCK)?;
+    raise(Resource::Memlock);
     match try_rings(serve_cores) {
         Ok(()) => Ok(IoDriverKind::IoUring),
         Err(error) if requested.is_none() => {
@@ -107,12 +108,11 @@ pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
 /// The cause of a failed io_uring_setup for rings that take `needed` bytes.
 fn explain(error: io::Error, needed: u64) -> ReactorStartError {
     if error.raw_os_error() == Some(libc::ENOMEM)
-        && let Ok(limit) = limit_of(libc::RLIMIT_MEMLOCK)
-        && limit.rlim_cur != libc::RLIM_INFINITY
+        && let Some(limit) = getrlimit(Resource::Memlock).current
     {
         return ReactorStartError::LockedMemory {
             needed_kib: needed / 1024,
-            limit_kib: limit.rlim_cur / 1024,
+            limit_kib: limit / 1024,
         };
     }
     let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok();
@@ -134,35 +134,14 @@ fn explain_refusal(error: io::Error, disabled: Option<&str>) -> ReactorStartErro
 
 /// The current descriptor limit, which may change while the process runs.
 pub(super) fn descriptors_max() -> u64 {
-    limit_of(libc::RLIMIT_NOFILE).map_or(u64::MAX, |limit| limit.rlim_cur)
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-fn limit_of(resource: libc::__rlimit_resource_t) -> io::Result<libc::rlimit> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: `limit` is a rlimit that outlives the call.
-    match unsafe { libc::getrlimit(resource, &mut limit) } {
-        0 => Ok(limit),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Raises a soft limit to its hard one and returns it.
-fn raise(resource: libc::__rlimit_resource_t) -> io::Result<u64> {
-    let mut limit = limit_of(resource)?;
-    if limit.rlim_cur < limit.rlim_max {
-        let raised = libc::rlimit {
-            rlim_cur: limit.rlim_max,
-            rlim_max: limit.rlim_max,
-        };
-        // SAFETY: `raised` is a rlimit that outlives the call.
-        if unsafe { libc::setrlimit(resource, &raised) } == 0 {
-            limit = raised;
-        }
-    }
-    Ok(limit.rlim_cur)
+/// Raises a soft limit to its hard one. If that is refused, the soft limit stays in force.
+fn raise(resource: Resource) {
+    let mut limit = getrlimit(resource);
+    limit.current = limit.maximum;
+    let _ = setrlimit(resource, limit);
 }
 
 #[cfg(test)]

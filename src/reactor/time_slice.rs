@@ -35,8 +35,8 @@ mod tests {
     #[test]
     fn the_slice_changes_and_the_nice_value_stays() {
         let thread = std::thread::spawn(|| {
-            // SAFETY: on Linux this changes only the calling thread.
-            assert_eq!(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) }, 0);
+            // On Linux this changes only the calling thread.
+            rustix::process::setpriority_process(None, 19).unwrap();
             let default = attributes().unwrap().sched_runtime;
             // Kernels without custom slices report 0.
             let shortest = default.min(SHORTEST.as_nanos() as u64);

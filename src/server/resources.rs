@@ -8,10 +8,12 @@ use ringd_grpc_server::AcceptedProtocols;
 use ringd_reactor::ListenSocket;
 use ringd_reactor::accept::ConnectionPlacement;
 use ringd_reactor::socket::{BindError, ListenAddress, ListenOptions};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -205,11 +207,8 @@ pub(super) fn lock(directories: &DirectoryConfig) -> Result<Vec<File>, ServerErr
 /// Like [`lock`], but only for the directories that can be opened. Creates none.
 pub(super) fn lock_existing(directories: &DirectoryConfig) -> Result<Vec<File>, ServerError> {
     let open = |(flag, directory): (_, &Path)| {
-        let file = File::options()
-            .read(true)
-            .custom_flags(libc::O_DIRECTORY)
-            .open(directory);
-        Some(acquire(flag, directory, file.ok()?))
+        let file = rustix::fs::open(directory, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        Some(acquire(flag, directory, file.ok()?.into()))
     };
     locked_directories(directories).filter_map(open).collect()
 }
@@ -278,9 +277,9 @@ fn retry_while_in_use<T, E>(
 /// Whether the directory is read-only. An existing directory is probed with an unnamed file, which leaves no trace.
 fn is_read_only(directory: &Path, created: &io::Result<()>) -> bool {
     let is_erofs = |error: &io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
-    let mut unnamed = File::options();
-    unnamed.write(true).custom_flags(libc::O_TMPFILE);
-    created.as_ref().is_err_and(is_erofs) || unnamed.open(directory).as_ref().is_err_and(is_erofs)
+    let unnamed = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    created.as_ref().is_err_and(is_erofs)
+        || matches!(rustix::fs::open(directory, unnamed, Mode::empty()), Err(Errno::ROFS))
 }
 
 /// Warns if an existing directory is accessible to other users.

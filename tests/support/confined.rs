@@ -5,13 +5,15 @@ use std::process::{Command, Stdio};
 use std::{cell::Cell, env, io, net::UdpSocket, thread};
 
 use ringd_reactor::start::{self, IoDriverKind};
+use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set, set_no_new_privs};
 
 use super::server::bound_to_this_thread;
 
+pub use ringd_reactor::start::raise_descriptor_limit;
+
 /// `RINGD_TEST_IN_USER_NAMESPACE` marks the process of [`rerun_in_user_namespace`].
 const IS_RERUN: &str = "RINGD_TEST_IN_USER_NAMESPACE";
-/// The capability that lifts the limit on locked memory.
-const CAP_IPC_LOCK: libc::c_int = 14;
 
 /// What a seccomp filter does about `io_uring_setup`.
 #[derive(Clone, Copy, Debug)]
@@ -142,16 +144,14 @@ fn make_network() -> io::Result<()> {
 
 /// Limits the program's locked memory, even for root.
 pub fn with_locked_memory(command: &mut Command, bytes: u64) {
-    let limit = libc::rlimit {
-        rlim_cur: bytes,
-        rlim_max: bytes,
+    let limit = Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
     };
     let confine = move || {
-        // Fails harmlessly if the process is not privileged.
-        // SAFETY: the call takes numbers only.
-        let _ = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, CAP_IPC_LOCK, 0, 0, 0) };
-        // SAFETY: `limit` outlives the call, which reads it.
-        check(unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) })
+        // This capability lifts the limit. Dropping it fails harmlessly if the process is not privileged.
+        let _ = remove_capability_from_bounding_set(CapabilitySet::IPC_LOCK);
+        Ok(setrlimit(Resource::Memlock, limit)?)
     };
     // SAFETY: the closure runs in the child between fork and exec and makes two system calls on memory of its own.
     unsafe {
@@ -182,26 +182,9 @@ fn filter(number: u32, action: u32) -> io::Result<()> {
         len: filter.len() as u16,
         filter: filter.as_mut_ptr(),
     };
-    // SAFETY: the call takes numbers only.
-    check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })?;
+    set_no_new_privs(true)?;
     // SAFETY: `program` and the filter it points to outlive the call, and its length is theirs.
     check(unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) })
-}
-
-/// Raises RLIMIT_NOFILE to the hard limit: the default is often 1024, and one test has hundreds of sockets.
-pub fn raise_descriptor_limit() {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: `limit` is written by the first call and read by the second.
-    let taken = unsafe {
-        check(libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit)).and_then(|()| {
-            limit.rlim_cur = limit.rlim_max;
-            check(libc::setrlimit(libc::RLIMIT_NOFILE, &limit))
-        })
-    };
-    taken.expect("RLIMIT_NOFILE is raised");
 }
 
 fn check(result: i32) -> io::Result<()> {

@@ -7,11 +7,11 @@ use fuser::{
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
     Request, TimeOrNow, WriteFlags,
 };
+use rustix::fs::{FallocateFlags, fallocate};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -489,10 +489,10 @@ impl Filesystem for FuseHandler {
         reply: ReplyEmpty,
     ) {
         let file = self.opened(handle);
-        // SAFETY: the descriptor is open, and no pointers are involved.
-        match unsafe { libc::fallocate(file.as_raw_fd(), mode, offset as i64, length as i64) } {
-            0 => reply.ok(),
-            _ => reply.error(Errno::from(io::Error::last_os_error())),
+        let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        match fallocate(&*file, mode, offset, length) {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(Errno::from(io::Error::from(error))),
         }
     }
 }

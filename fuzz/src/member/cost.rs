@@ -2,6 +2,7 @@
 //!
 //! Nothing here depends on wall time, so a busy machine causes no finding.
 
+use rustix::time::{ClockId, clock_gettime};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::fs;
@@ -64,12 +65,8 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
 /// The CPU time of all threads but the caller's.
 fn member_cpu_time() -> Duration {
-    let [own, all] = [libc::CLOCK_THREAD_CPUTIME_ID, libc::CLOCK_PROCESS_CPUTIME_ID].map(|clock| {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` outlives the call.
-        unsafe { libc::clock_gettime(clock, &raw mut time) };
-        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-    });
+    let read = |clock| Duration::try_from(clock_gettime(clock)).expect("CPU time is not negative");
+    let [own, all] = [ClockId::ThreadCPUTime, ClockId::ProcessCPUTime].map(read);
     all.saturating_sub(own)
 }
 

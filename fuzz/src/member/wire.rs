@@ -4,10 +4,10 @@ use super::cost;
 use super::server::{Port, Server};
 use bytes::{Buf, BytesMut};
 use rcgen::{CertifiedKey, KeyPair};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -125,17 +125,15 @@ impl Wire {
             let Some(socket) = self.socket.as_ref().filter(|_| !was_idle) else {
                 return false;
             };
-            let events = libc::POLLIN | if self.outgoing.is_empty() { 0 } else { libc::POLLOUT };
-            let mut polled = libc::pollfd {
-                fd: socket.as_raw_fd(),
-                events,
-                revents: 0,
-            };
-            // SAFETY: `polled` outlives the call.
-            let ready = unsafe { libc::poll(&raw mut polled, 1, 1 + began.elapsed().as_millis() as i32 / 2) };
+            let mut events = PollFlags::IN;
+            events.set(PollFlags::OUT, !self.outgoing.is_empty());
+            let mut polled = [PollFd::new(socket, events)];
+            let timeout = Timespec::try_from(Duration::from_millis(1) + began.elapsed() / 2).expect("a short time");
+            let ready = poll(&mut polled, Some(&timeout));
             // A socket that is shut down for writing is always writable.
-            was_idle =
-                wait == Wait::UntilIdle && (ready == 0 || polled.revents == libc::POLLOUT) && cost::is_member_idle();
+            was_idle = wait == Wait::UntilIdle
+                && (ready == Ok(0) || polled[0].revents() == PollFlags::OUT)
+                && cost::is_member_idle();
             cost::check();
             assert!(began.elapsed() < HANG, "the member does not respond");
         }

@@ -279,7 +279,7 @@ impl PartialBackup {
         let unsynced = |error| Failure::error(format!("could not fsync snapshot: {}", go::os_error(&error)));
         self.file.sync_all().map_err(unsynced)?;
         let renamed = match target.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
-            true => Err(io::Error::from_raw_os_error(libc::EEXIST)),
+            true => Err(rustix::io::Errno::EXIST.into()),
             false => fs::rename(&self.path, target),
         };
         renamed.map_err(|error| {

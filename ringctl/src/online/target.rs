@@ -165,11 +165,9 @@ fn is_local(endpoint: &str) -> bool {
 }
 
 fn host_name() -> Option<String> {
-    let mut buffer = [0u8; 256];
-    // SAFETY: the pointer is valid for the given length.
-    let result = unsafe { libc::gethostname(buffer.as_mut_ptr().cast(), buffer.len()) };
-    let name = buffer.split(|byte| *byte == 0).next()?;
-    (result == 0 && !name.is_empty()).then(|| String::from_utf8_lossy(name).into_owned())
+    let system = rustix::system::uname();
+    let name = system.nodename();
+    (!name.is_empty()).then(|| name.to_string_lossy().into_owned())
 }
 
 /// Needs no quorum. Only a status is served by a learner, and only the member list to every user.

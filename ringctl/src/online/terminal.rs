@@ -2,8 +2,8 @@
 
 use super::failure::{Failure, Result, exit};
 use super::go;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, ErrorKind, Read, Write};
-use std::mem::MaybeUninit;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Writes to standard output. A closed pipe ends the command silently, so that `watch | head` terminates.
@@ -91,16 +91,13 @@ impl Drop for TerminalEchoGuard {
 
 /// Returns `false` if standard input is not a terminal.
 fn set_echo(is_enabled: bool) -> bool {
-    let mut settings = MaybeUninit::<libc::termios>::zeroed();
-    // SAFETY: the pointer is valid for a `termios`, a structure of integers for which all zeros is a valid value.
-    unsafe {
-        if libc::tcgetattr(libc::STDIN_FILENO, settings.as_mut_ptr()) != 0 {
-            return false;
-        }
-        let mut settings = settings.assume_init();
-        settings.c_lflag = (settings.c_lflag & !libc::ECHO) | if is_enabled { libc::ECHO } else { 0 };
-        libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &settings) == 0
-    }
+    // A signal handler calls this, so it avoids `io::stdin`, which may allocate.
+    let terminal = rustix::stdio::stdin();
+    let Ok(mut settings) = tcgetattr(terminal) else {
+        return false;
+    };
+    settings.local_modes.set(LocalModes::ECHO, is_enabled);
+    tcsetattr(terminal, OptionalActions::Now, &settings).is_ok()
 }
 
 /// SIGINT and SIGTERM. Once this exists, they no longer end the process.

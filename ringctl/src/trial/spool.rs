@@ -129,7 +129,7 @@ fn best(spools: Vec<Spool>) -> Option<Spool> {
 
 /// Whether `mounts`, in the format of `/proc/self/mountinfo`, lists the device as a file system in memory.
 fn is_in_memory(mounts: &str, device: u64) -> bool {
-    let number = format!("{}:{}", libc::major(device), libc::minor(device));
+    let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     let mut lines = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(&number));
     lines.any(|line| line.contains(" - tmpfs ") || line.contains(" - ramfs "))
 }
@@ -211,8 +211,8 @@ mod tests {
     #[test]
     fn file_system_in_memory_is_found_by_its_device() {
         let mounts = "21 1 254:0 / / rw shared:1 - ext4 /dev/vda rw\n30 21 0:27 / /tmp rw - tmpfs tmpfs rw\n";
-        assert!(is_in_memory(mounts, libc::makedev(0, 27)));
-        assert!(!is_in_memory(mounts, libc::makedev(254, 0)));
-        assert!(!is_in_memory(mounts, libc::makedev(0, 2)));
+        assert!(is_in_memory(mounts, rustix::fs::makedev(0, 27)));
+        assert!(!is_in_memory(mounts, rustix::fs::makedev(254, 0)));
+        assert!(!is_in_memory(mounts, rustix::fs::makedev(0, 2)));
     }
 }

@@ -5,9 +5,10 @@ use super::files::{self, OpenFile};
 use crate::limits::{DISK_BUSY_PAUSE, DISK_CONTINUATIONS};
 use ringd_disk::buffer::ALIGNMENT;
 use ringd_disk::disk::{DiskOpOutcome, Operation};
+use rustix::fs::FallocateFlags;
+use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use std::fs::{self, File};
-use std::io;
-use std::os::fd::AsRawFd;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
         }
         Operation::Sync { .. } if options.no_fsync => {}
         Operation::Sync { .. } => file().sync_data()?,
-        Operation::Allocate { offset, length, .. } => fallocate(file(), 0, offset, length)?,
+        Operation::Allocate { offset, length, .. } => fallocate(file(), FallocateFlags::empty(), offset, length)?,
         Operation::PunchHole { offset, length, .. } => fallocate(file(), PUNCH_HOLE, offset, length)?,
         Operation::Truncate { length, .. } => file().set_len(length)?,
         Operation::ShrinkRemoved { length, .. } if open().is_unreachable() => file().set_len(length)?,
@@ -72,7 +73,7 @@ pub(super) fn execute(job: DiskJob, options: DiskOptions) -> io::Result<DiskJobO
 }
 
 /// The fallocate mode that deallocates a range.
-pub(super) const PUNCH_HOLE: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+pub(super) const PUNCH_HOLE: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
 
 /// The progress of a file read or write after a system call that may have been short.
 #[derive(Debug, PartialEq, Eq)]
@@ -131,27 +132,18 @@ pub(crate) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<us
 }
 
 fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Result<()> {
-    let file = &open.file;
+    let file: &File = &open.file;
     // A separate sync keeps its errors apart from those of the write, since only the write may be repeated.
     let syncs_separately = durable && !open.guarantees.honours_dsync;
     let flags = if durable && !syncs_separately {
-        libc::RWF_DSYNC
+        ReadWriteFlags::DSYNC
     } else {
-        0
+        ReadWriteFlags::empty()
     };
     let mut done = 0;
     for _ in 0..DISK_CONTINUATIONS {
-        let rest = &buffer[done..];
-        let part = libc::iovec {
-            iov_base: rest.as_ptr().cast_mut().cast(),
-            iov_len: rest.len(),
-        };
-        let position = libc::off_t::try_from(offset + done as u64).map_err(io::Error::other)?;
-        let written = wait_while_busy(|| {
-            // SAFETY: `part` describes `rest`, which outlives the call and is only read by it.
-            let moved = unsafe { libc::pwritev2(file.as_raw_fd(), &part, 1, position, flags) };
-            usize::try_from(moved).map_err(|_| io::Error::last_os_error())
-        });
+        let rest = [IoSlice::new(&buffer[done..])];
+        let written = wait_while_busy(|| Ok(pwritev2(file, &rest, offset + done as u64, flags)?));
         let moved = match written {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other?,
@@ -176,19 +168,12 @@ fn wait_while_busy(mut transfer: impl FnMut() -> io::Result<usize>) -> io::Resul
     }
 }
 
-fn fallocate(file: &File, mode: i32, offset: u64, length: u64) -> io::Result<()> {
-    let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
-    let length = libc::off_t::try_from(length).map_err(io::Error::other)?;
+fn fallocate(file: &File, mode: FallocateFlags, offset: u64, length: u64) -> io::Result<()> {
     loop {
-        // SAFETY: no pointers are involved and the descriptor is open.
-        if unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, length) } == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        match error.kind() {
-            io::ErrorKind::Interrupted => {}
-            io::ErrorKind::WouldBlock => std::thread::sleep(DISK_BUSY_PAUSE),
-            _ => return Err(error),
+        match rustix::fs::fallocate(file, mode, offset, length) {
+            Err(Errno::INTR) => {}
+            Err(Errno::AGAIN) => std::thread::sleep(DISK_BUSY_PAUSE),
+            result => return Ok(result?),
         }
     }
 }

@@ -6,12 +6,12 @@ use super::thread_disk::ThreadPoolDisk;
 use crate::Doorbell;
 use ringd_disk::disk::Disk;
 use ringd_disk::file_system::{FileLock, FileStatus, FileSystem};
-use std::ffi::CString;
+use rustix::fs::{Access, Advice, StatVfs, access, fadvise, fstatvfs};
+use rustix::io::Errno;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
-use std::mem::MaybeUninit;
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
@@ -33,14 +33,9 @@ impl OsFileSystem {
     /// Checks, without writing, that this process may write to `path`, or create it with its missing parents.
     pub fn check_writable(&self, path: &Path) -> io::Result<()> {
         for ancestor in std::path::absolute(path)?.ancestors() {
-            let name = CString::new(ancestor.as_os_str().as_bytes())?;
-            // SAFETY: `name` is a C string that outlives the call.
-            if unsafe { libc::access(name.as_ptr(), libc::W_OK) } == 0 {
-                break;
-            }
-            let error = io::Error::last_os_error();
-            if error.kind() != io::ErrorKind::NotFound {
-                return Err(error);
+            match access(ancestor, Access::WRITE_OK) {
+                Err(Errno::NOENT) => {}
+                result => return Ok(result?),
             }
         }
         Ok(())
@@ -113,22 +108,13 @@ impl FileSystem for OsFileSystem {
         let Ok(file) = File::open(path) else { return };
         let length = file.metadata().map_or(0, |found| found.len());
         for offset in (0..length).step_by(PREFETCH_BYTES as usize).take_while(|_| is_needed()) {
-            let (offset, length) = (offset as libc::off_t, PREFETCH_BYTES as libc::off_t);
-            // SAFETY: the descriptor is open; the call takes no pointer.
-            unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
+            let _ = fadvise(&file, offset, NonZeroU64::new(PREFETCH_BYTES), Advice::WillNeed);
         }
     }
 }
 
-fn volume_status(directory: &Path) -> io::Result<libc::statvfs> {
-    let file = File::open(directory)?;
-    let mut status = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the descriptor is open, and `status` is large enough for the result.
-    if unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded, so it initialized `status`.
-    Ok(unsafe { status.assume_init() })
+fn volume_status(directory: &Path) -> io::Result<StatVfs> {
+    Ok(fstatvfs(File::open(directory)?)?)
 }
 
 /// Whether another open file description holds an `fcntl` write lock on any part of `file`. A file system without such

@@ -4,6 +4,7 @@ use super::alignment;
 use super::guarantees::{self, FileSystemGuarantees};
 use ringd_disk::buffer::ALIGNMENT;
 use ringd_disk::disk::{FileId, OpenMode, Operation};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use slab::Slab;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -86,11 +87,11 @@ pub(crate) fn open(path: &Path, mode: OpenMode, direct: bool) -> io::Result<(Ope
     };
     // A read that updates the access time waits for the file system's journal. Only the file's owner may turn that
     // off, so a failure is ignored.
-    let _ = change_flags(&file, |flags| flags | libc::O_NOATIME);
+    let _ = change_flags(&file, |flags| flags | OFlags::NOATIME);
     let guarantees = guarantees::of(&file, path)?;
     if !guarantees.has_reliable_direct_writes {
         warn_of_buffering(path, "btrfs can lose writes with O_DIRECT");
-        change_flags(&file, |flags| flags & !libc::O_DIRECT)?;
+        change_flags(&file, |flags| flags - OFlags::DIRECT)?;
     }
     buffer_large_sectors(&file, path)?;
     let length = file.metadata()?.len();
@@ -120,17 +121,11 @@ fn buffer_large_sectors(file: &File, path: &Path) -> io::Result<()> {
             "O_DIRECT needs an alignment of more than 4096 bytes; falling back to buffered I/O"
         );
     }
-    change_flags(file, |flags| flags & !libc::O_DIRECT)
+    change_flags(file, |flags| flags - OFlags::DIRECT)
 }
 
-fn change_flags(file: &File, change: impl FnOnce(i32) -> i32) -> io::Result<()> {
-    // SAFETY: the command takes no argument, and the descriptor is open.
-    let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
-    // SAFETY: the command takes an integer, and the descriptor is open.
-    if flags < 0 || unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, change(flags)) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+fn change_flags(file: &File, change: impl FnOnce(OFlags) -> OFlags) -> io::Result<()> {
+    Ok(fcntl_setfl(file, change(fcntl_getfl(file)?))?)
 }
 
 fn warn_of_buffering(path: &Path, cause: &str) {

@@ -1,9 +1,10 @@
 //! What a file system guarantees beyond the system calls' common contract. The kernel accepts RWF_DSYNC and O_DIRECT
 //! for many file systems, but leaves it to each whether the write is durable.
 
+use rustix::fs::{FsWord, fstatfs};
+use rustix::io::retry_on_intr;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// without O_DIRECT, and tmpfs, which is never durable. Excluded: FUSE and virtiofs, whose server may ignore the flag;
 /// btrfs, which ignored it for direct io_uring writes before Linux 6.1; overlayfs, which depends on its upper layer;
 /// and the network file systems 9p, CIFS, NFS and Ceph.
-const HONOURING: [libc::c_long; 4] = [
+const HONOURING: [FsWord; 4] = [
     libc::EXT4_SUPER_MAGIC, // ext2 and ext3 as well
     libc::XFS_SUPER_MAGIC,
     libc::F2FS_SUPER_MAGIC,
@@ -30,7 +31,7 @@ pub(super) struct FileSystemGuarantees {
 
 /// The guarantees for `file`. The first file system that may ignore RWF_DSYNC is logged.
 pub(super) fn of(file: &File, path: &Path) -> io::Result<FileSystemGuarantees> {
-    let kind = file_system(file)?;
+    let kind = retry_on_intr(|| fstatfs(file))?.f_type;
     let honoured = HONOURING.contains(&kind);
     static LOGGED: AtomicBool = AtomicBool::new(false);
     if !honoured && !LOGGED.swap(true, Ordering::Relaxed) {
@@ -44,20 +45,4 @@ pub(super) fn of(file: &File, path: &Path) -> io::Result<FileSystemGuarantees> {
         honours_dsync: honoured,
         has_reliable_direct_writes: kind != libc::BTRFS_SUPER_MAGIC,
     })
-}
-
-/// The magic number of the file system that contains `file`.
-fn file_system(file: &File) -> io::Result<libc::c_long> {
-    let mut found = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    loop {
-        // SAFETY: the descriptor is open, and `found` is large enough for the result.
-        if unsafe { libc::fstatfs(file.as_raw_fd(), found.as_mut_ptr()) } == 0 {
-            // SAFETY: the call succeeded, so it has initialized `found`.
-            return Ok(unsafe { found.assume_init() }.f_type);
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
-        }
-    }
 }

@@ -18,11 +18,12 @@ use crate::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
+use rustix::fs::FallocateFlags;
 use slab::Slab;
 use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,7 +82,7 @@ enum IoUringFileOpKind {
     },
     Sync,
     Fallocate {
-        mode: i32,
+        mode: FallocateFlags,
         offset: u64,
         length: u64,
     },
@@ -176,13 +177,15 @@ impl IoUringDisk {
     /// Moves queued operations into the submission queue until it is full.
     fn fill_submission_queue(&mut self) {
         if !self.doorbell_armed {
-            let poll = opcode::PollAdd::new(types::Fd(self.doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
+            let descriptor = types::Fd(self.doorbell.as_fd().as_raw_fd());
+            let poll = opcode::PollAdd::new(descriptor, libc::POLLIN as u32).multi(true);
             // SAFETY: the entry holds no pointers, and the wakeup eventfd lives as long as this disk.
             self.doorbell_armed = unsafe { self.ring.submission().push(&poll.build().user_data(DOORBELL)) }.is_ok();
         }
         while let Some(&key) = self.unsubmitted_sockets.last() {
             let wait = &self.sockets[key];
-            let poll = opcode::PollAdd::new(types::Fd(wait.descriptor()), wait.events() as u32).build();
+            let descriptor = types::Fd(wait.descriptor().as_raw_fd());
+            let poll = opcode::PollAdd::new(descriptor, wait.events().bits().into()).build();
             // SAFETY: the entry holds no pointers, and the wait keeps the socket open until the poll completes.
             if unsafe { self.ring.submission().push(&poll.user_data(SOCKET | key as u64)) }.is_err() {
                 return;
@@ -243,7 +246,9 @@ impl IoUringDisk {
             }
             IoUringFileOpKind::Sync => vec![fdatasync.user_data(user_data + 1)],
             IoUringFileOpKind::Fallocate { mode, offset, length } => {
-                let fallocate = opcode::Fallocate::new(fd, *length).offset(*offset).mode(*mode);
+                let fallocate = opcode::Fallocate::new(fd, *length)
+                    .offset(*offset)
+                    .mode(mode.bits().cast_signed());
                 vec![fallocate.build().user_data(user_data)]
             }
         }
@@ -407,7 +412,7 @@ fn kind_of(operation: Operation) -> IoUringFileOpKind {
         },
         Operation::Sync { .. } => IoUringFileOpKind::Sync,
         Operation::Allocate { offset, length, .. } => IoUringFileOpKind::Fallocate {
-            mode: 0,
+            mode: FallocateFlags::empty(),
             offset,
             length,
         },

@@ -6,6 +6,7 @@ use crate::limits::RECEIVE_BYTES_MIN;
 use crate::socket_waits::{Readiness, SocketWait};
 use bytes::BytesMut;
 use ringd_tls::{RevokedSerialNumbers, serial_numbers};
+use rustix::event::PollFlags;
 use socket2::SockRef;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, SocketAddr};
@@ -30,8 +31,8 @@ impl PolledSocket {
     pub(super) fn new(socket: OwnedFd, session: Option<TlsSession>) -> PolledSocket {
         let socket = Arc::new(socket);
         PolledSocket {
-            input: Readiness::new(&socket, libc::POLLIN),
-            output: Readiness::new(&socket, libc::POLLOUT),
+            input: Readiness::new(&socket, PollFlags::IN),
+            output: Readiness::new(&socket, PollFlags::OUT),
             socket,
             session,
         }

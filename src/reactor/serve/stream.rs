@@ -14,12 +14,13 @@ use crate::socket::{stagger, start_connect};
 use bytes::{Bytes, BytesMut};
 use ringd_config::values::NetAddress;
 use ringd_tls::RevokedSerialNumbers;
+use rustix::event::PollFlags;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
 use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -116,7 +117,7 @@ impl SocketStream {
 
     async fn connect_to(address: &SockAddr) -> io::Result<SocketStream> {
         let stream = SocketStream::from_socket(start_connect(address)?.into());
-        ready(&stream.socket, libc::POLLOUT).await?;
+        ready(&stream.socket, PollFlags::OUT).await?;
         match SockRef::from(&*stream.socket).take_error()? {
             Some(error) => Err(error),
             None => Ok(stream),
@@ -148,7 +149,7 @@ impl SocketStream {
             if self.has_more.take() {
                 yield_now().await;
             } else if !has_buffered {
-                ready(&self.socket, libc::POLLIN).await?;
+                ready(&self.socket, PollFlags::IN).await?;
             }
             let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
             (self.has_more).set(received.as_ref().is_ok_and(|bytes| bytes.len() >= RECEIVE_BYTES_MIN));
@@ -162,7 +163,7 @@ impl SocketStream {
     /// Waits for the next byte on the socket without consuming it. Returns `None` at end of stream.
     pub async fn peek(&self) -> io::Result<Option<u8>> {
         loop {
-            ready(&self.socket, libc::POLLIN).await?;
+            ready(&self.socket, PollFlags::IN).await?;
             match peek_from(&self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,
@@ -206,7 +207,7 @@ impl SocketStream {
     pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             match self.try_write(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready(&self.socket, libc::POLLOUT).await?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready(&self.socket, PollFlags::OUT).await?,
                 other => return other,
             }
         }
@@ -234,12 +235,7 @@ impl SocketStream {
         if let Some(session) = self.session.as_ref().filter(|_| side != Shutdown::Read) {
             session.borrow_mut().close(&self.socket);
         }
-        let how = match side {
-            Shutdown::Read => libc::SHUT_RD,
-            Shutdown::Write => libc::SHUT_WR,
-            Shutdown::Both => libc::SHUT_RDWR,
-        };
-        // SAFETY: no pointers are involved. A socket that is not connected any more needs no shutdown.
-        let _ = unsafe { libc::shutdown(self.socket.as_raw_fd(), how) };
+        // A socket that is not connected any more needs no shutdown.
+        let _ = SockRef::from(&*self.socket).shutdown(side);
     }
 }

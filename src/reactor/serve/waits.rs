@@ -8,6 +8,7 @@ use crate::disk::OpenFile;
 use crate::limits::PERIODIC_SLACK;
 use crate::readers::FileReadRequest;
 use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
+use rustix::event::PollFlags;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -107,9 +108,9 @@ impl Drop for IoOperationFuture {
     }
 }
 
-/// Waits until `socket` is ready for one of `events` (`POLLIN`, `POLLOUT`) or has an error, which the next call on it
+/// Waits until `socket` is ready for one of `events` (`IN`, `OUT`) or has an error, which the next call on it
 /// returns. Fails if the socket cannot be polled.
-pub(super) async fn ready(socket: &Rc<OwnedFd>, events: libc::c_short) -> io::Result<()> {
+pub(super) async fn ready(socket: &Rc<OwnedFd>, events: PollFlags) -> io::Result<()> {
     let socket = socket.clone();
     match IoOperationFuture::begin(IoRequest::Ready { socket, events }).await {
         (error, _) if error < 0 => Err(io::Error::from_raw_os_error(-error)),

@@ -35,7 +35,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Forwards connections until SIGTERM or SIGINT.
 pub fn run(config: &GatewayConfig) -> io::Result<()> {
     let signals = TerminationSignals::block()?;
-    raise_descriptor_limit()?;
+    raise_descriptor_limit();
     let mut endpoints = Endpoints::find(config, &Resolver::of_system())?;
     let own = listen_address(&config.listen).map_err(|error| io::Error::other(format!("--listen-addr: {error}")))?;
     endpoints.retain(|endpoint| {

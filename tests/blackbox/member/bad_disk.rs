@@ -1,6 +1,7 @@
 //! ringd above its quota, and on disks that fill up, fail reads, return corrupt data, fail WAL writes, or lack
 //! O_DIRECT.
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -312,11 +313,10 @@ fn a_file_system_without_direct_io_is_used_with_one_warning() {
 
 /// Sets RLIMIT_FSIZE of a running process: writes beyond that size fail with EFBIG.
 fn limit_file_size(process: u32, bytes: u64) {
-    let limit = libc::rlimit {
-        rlim_cur: bytes,
-        rlim_max: bytes,
+    let limit = Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
     };
-    // SAFETY: `limit` outlives the call, and the pointer for the old limit may be null.
-    let result = unsafe { libc::prlimit(process as i32, libc::RLIMIT_FSIZE, &limit, std::ptr::null_mut()) };
-    assert_eq!(result, 0, "prlimit: {}", std::io::Error::last_os_error());
+    let process = Pid::from_raw(process.cast_signed()).expect("a process ID");
+    prlimit(Some(process), Resource::Fsize, limit).expect("a new limit");
 }

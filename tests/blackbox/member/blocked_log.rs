@@ -1,8 +1,8 @@
 //! A log output that takes no more lines delays neither requests, nor other outputs, nor an exit.
 
 use futures::future::join_all;
+use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -27,9 +27,8 @@ struct Blocked {
 impl Blocked {
     fn spawn(mut command: Command) -> Blocked {
         let (pipe, mut writer) = io::pipe().expect("a pipe");
-        // SAFETY: the command takes no argument, and the descriptor is open.
-        let capacity = unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_GETPIPE_SZ) };
-        writer.write_all(&vec![b'\n'; capacity as usize]).expect("a full pipe");
+        let capacity = rustix::pipe::fcntl_getpipe_size(&writer).expect("a size");
+        writer.write_all(&vec![b'\n'; capacity]).expect("a full pipe");
         command
             .stdin(Stdio::null())
             .stdout(writer.try_clone().expect("a handle"))
@@ -46,8 +45,7 @@ impl Blocked {
     }
 
     fn terminate(&self) {
-        // SAFETY: the process is a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(self.process.0.id() as i32, libc::SIGTERM) }, 0);
+        kill_process(Pid::from_child(&self.process.0), Signal::TERM).expect("the process exists");
     }
 
     fn wait(&mut self) -> ExitStatus {

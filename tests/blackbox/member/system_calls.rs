@@ -83,8 +83,7 @@ async fn use_member(server: &Server) {
 
 fn cores_make_only_listed_calls(driver: &str) {
     let may_trace = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
-    // SAFETY: the call has no arguments.
-    if !may_trace.is_ok_and(|status| status.success()) || unsafe { libc::geteuid() } != 0 {
+    if !may_trace.is_ok_and(|status| status.success()) || !rustix::process::geteuid().is_root() {
         return skipped("strace, and permission to attach it");
     }
     // A repair would restart the log core, and startup may wait for the disk.

@@ -45,8 +45,8 @@ mod eventfd {
             self.wait(None)
         }
 
-        pub fn as_raw_fd(&self) -> std::os::fd::RawFd {
-            -1
+        pub fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
+            unreachable!("no model has sockets")
         }
     }
 }
@@ -60,7 +60,7 @@ mod socket_waits {
     impl SocketWaits {
         pub fn poll(&mut self, _timeout: Duration) {}
 
-        pub fn poll_with(&mut self, _other: Option<std::os::fd::RawFd>, _timeout: Option<Duration>) -> bool {
+        pub fn poll_with(&mut self, _other: Option<std::os::fd::BorrowedFd<'_>>, _timeout: Option<Duration>) -> bool {
             match *self {}
         }
     }

@@ -9,13 +9,18 @@ use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::Doorbell;
 use crate::limits::EPOLL_UNWANTED_REPORTS_MAX;
 use crate::readers::{CompletedFileRead, FileReaderThreadPool};
+use rustix::buffer::spare_capacity;
+use rustix::event::{Timespec, epoll};
+use rustix::io::Errno;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// Maximum events returned by one `epoll_wait`.
 const SERVE_EVENTS: usize = 1024;
+/// The longest timeout. For a longer one rustix would call `epoll_pwait2`, which kernels before 5.11 lack.
+const SLEEP_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// The epoll user data of the eventfds for cross-thread wakeups. A socket's user data is its descriptor.
 const DOORBELL: u64 = u64::MAX;
@@ -26,7 +31,7 @@ const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 pub(in crate::serve) struct Epoll {
     set: OwnedFd,
     /// The buffer for `epoll_wait`.
-    events: Vec<libc::epoll_event>,
+    events: Vec<epoll::Event>,
     /// The pending readiness waits of each socket, indexed by descriptor.
     sockets: Vec<SocketReadinessWaits>,
     readers: FileReaderThreadPool,
@@ -60,14 +65,8 @@ struct ReadinessWait {
 impl Epoll {
     /// Creates the driver for the calling thread. `core` is the thread's name, and `doorbell` wakes it.
     pub(super) fn new(core: &str, doorbell: &Doorbell) -> io::Result<Epoll> {
-        // SAFETY: no pointers are involved.
-        let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
-        if set < 0 {
-            return Err(io::Error::last_os_error());
-        }
         Ok(Epoll {
-            // SAFETY: `set` was just created and is owned by nobody else.
-            set: unsafe { OwnedFd::from_raw_fd(set) },
+            set: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             events: Vec::with_capacity(SERVE_EVENTS),
             sockets: Vec::new(),
             readers: FileReaderThreadPool::new(core, doorbell),
@@ -78,8 +77,8 @@ impl Epoll {
 
     /// Registers a cross-thread wakeup handle. Its eventfd is edge-triggered and never read.
     pub(super) fn listen(&mut self, doorbell: &Doorbell) -> io::Result<()> {
-        let events = (libc::EPOLLIN | libc::EPOLLET) as u32;
-        control(&self.set, libc::EPOLL_CTL_ADD, doorbell.as_raw_fd(), events, DOORBELL)?;
+        let events = epoll::EventFlags::IN | epoll::EventFlags::ET;
+        epoll::add(&self.set, doorbell, epoll::EventData::new_u64(DOORBELL), events)?;
         self.doorbells.push(doorbell.clone());
         Ok(())
     }
@@ -95,7 +94,7 @@ impl Epoll {
 
     pub(super) fn begin(&mut self, key: usize, work: &mut IoRequest) {
         if let IoRequest::Ready { socket, events } = work {
-            return self.wait_for(socket, key, *events as u32);
+            return self.wait_for(socket, key, events.bits().into());
         }
         match std::mem::replace(work, IoRequest::Moved) {
             IoRequest::Read(read) => self.readers.begin(key, read),
@@ -128,9 +127,9 @@ impl Epoll {
             // A hangup is reported even if no event is registered, and EPOLLONESHOT limits that to once. The call fails
             // only if another thread has closed the socket, which ends its events too.
             let once = libc::EPOLLONESHOT as u32;
-            return drop(control(&self.set, libc::EPOLL_CTL_MOD, socket, once, socket as u64));
+            return drop(control(&self.set, libc::EPOLL_CTL_MOD, socket, once));
         }
-        let set = |operation| control(&self.set, operation, socket, events, socket as u64);
+        let set = |operation| control(&self.set, operation, socket, events);
         let armed = match set(libc::EPOLL_CTL_MOD) {
             // The socket is not in the epoll set yet: this is its first wait.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => set(libc::EPOLL_CTL_ADD),
@@ -163,32 +162,26 @@ impl Epoll {
         // Wakeups are enabled by now, so a file read that completes after this check ends the sleep.
         let has_completions = self.complete_others(&mut done);
         let timeout = match sleep {
-            Some(bound) if !has_completions => bound.map_or(-1, milliseconds),
-            _ => 0,
+            Some(bound) if !has_completions => bound,
+            _ => Some(Duration::ZERO),
         };
         self.poll_events(timeout);
         for index in 0..self.events.len() {
-            let libc::epoll_event { events, u64: data } = self.events[index];
-            if data != DOORBELL {
-                self.complete_waits(data as RawFd, events, timeout != 0, &mut done);
+            let epoll::Event { flags, data } = self.events[index];
+            if data.u64() != DOORBELL {
+                let ended_sleep = timeout != Some(Duration::ZERO);
+                self.complete_waits(data.u64() as RawFd, flags.bits(), ended_sleep, &mut done);
             }
         }
         self.complete_others(&mut done);
     }
 
-    /// Calls `epoll_wait` with a timeout in milliseconds; -1 waits indefinitely.
-    fn poll_events(&mut self, timeout: i32) {
+    /// Waits for events. The timeout is rounded up to whole milliseconds, so timers never fire early.
+    fn poll_events(&mut self, timeout: Option<Duration>) {
         self.events.clear();
-        let (start, capacity) = (self.events.as_mut_ptr(), self.events.capacity() as i32);
-        // SAFETY: the pointer and the length describe the vector's capacity.
-        let count = unsafe { libc::epoll_wait(self.set.as_raw_fd(), start, capacity, timeout) };
-        match usize::try_from(count) {
-            // SAFETY: the call has initialized that many events.
-            Ok(count) => unsafe { self.events.set_len(count) },
-            Err(_) => {
-                let error = io::Error::last_os_error();
-                assert_eq!(error.kind(), io::ErrorKind::Interrupted, "epoll_wait: {error}");
-            }
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout.min(SLEEP_MAX)).ok());
+        if let Err(error) = epoll::wait(&self.set, spare_capacity(&mut self.events), timeout.as_ref()) {
+            assert_eq!(error, Errno::INTR, "epoll_wait");
         }
     }
 
@@ -242,13 +235,12 @@ impl Epoll {
     }
 }
 
-/// Rounds up to whole milliseconds, so that timers never fire early.
-fn milliseconds(bound: Duration) -> i32 {
-    i32::try_from(bound.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
-}
-
-fn control(set: &OwnedFd, operation: i32, descriptor: RawFd, events: u32, data: u64) -> io::Result<()> {
-    let mut event = libc::epoll_event { events, u64: data };
+/// Registers `events` for a socket. rustix would need to borrow it, but it may have left for another thread.
+fn control(set: &OwnedFd, operation: i32, descriptor: RawFd, events: u32) -> io::Result<()> {
+    let mut event = libc::epoll_event {
+        events,
+        u64: descriptor as u64,
+    };
     // SAFETY: `event` outlives the call.
     match unsafe { libc::epoll_ctl(set.as_raw_fd(), operation, descriptor, &mut event) } {
         0 => Ok(()),

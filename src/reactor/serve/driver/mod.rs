@@ -8,6 +8,7 @@ use self::ring::Ring;
 use crate::limits::SERVE_RING_ENTRIES;
 use crate::readers::FileReadRequest;
 use crate::{Doorbell, start};
+use rustix::event::PollFlags;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 /// An I/O operation and the resources that it needs until it completes.
 pub(super) enum IoRequest {
     /// Waits until the socket is ready for one of the events, or has an error.
-    Ready { socket: Rc<OwnedFd>, events: libc::c_short },
+    Ready { socket: Rc<OwnedFd>, events: PollFlags },
     /// One read of a file, which may be short.
     Read(FileReadRequest),
     /// The operation's resources were moved to a reader thread or returned to the caller.

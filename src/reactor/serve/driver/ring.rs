@@ -6,7 +6,7 @@ use crate::limits::SERVE_RING_ENTRIES;
 use crate::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 /// `user_data` of entries whose completion is ignored.
@@ -53,7 +53,8 @@ impl Ring {
         for (number, PolledWakeupEventFd { doorbell, is_polled }) in self.doorbells.iter_mut().enumerate() {
             doorbell.about_to_sleep();
             if !*is_polled {
-                let poll = opcode::PollAdd::new(types::Fd(doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
+                let descriptor = types::Fd(doorbell.as_fd().as_raw_fd());
+                let poll = opcode::PollAdd::new(descriptor, libc::POLLIN as u32).multi(true);
                 let poll = poll.build().user_data(DOORBELL | number as u64);
                 // SAFETY: the entry holds no pointers, and the wakeup eventfd lives as long as the ring.
                 *is_polled = unsafe { push(&mut self.ring, &poll) };
@@ -74,7 +75,7 @@ impl Ring {
     pub(super) unsafe fn begin(&mut self, key: usize, work: &mut IoRequest) -> bool {
         let entry = match work {
             IoRequest::Ready { socket, events } => {
-                opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), *events as u32).build()
+                opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), events.bits().into()).build()
             }
             IoRequest::Read(read) => {
                 let rest = &mut read.buffer[read.done..];

@@ -99,8 +99,7 @@ fn browse(page: &str, width: u32) -> Option<Value> {
     fs::write(&path, page).expect("the page is written");
     let flags = "--headless --disable-gpu --disable-dev-shm-usage --disable-quic --no-first-run --disable-sync \
                  --disable-background-networking --disable-component-update --enable-logging=stderr --dump-dom";
-    // SAFETY: the call has no arguments and cannot fail.
-    let is_root = unsafe { libc::geteuid() } == 0;
+    let is_root = rustix::process::geteuid().is_root();
     let output = ["chromium", "chromium-browser", "google-chrome"]
         .iter()
         .find_map(|browser| {

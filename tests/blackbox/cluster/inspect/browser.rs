@@ -30,8 +30,7 @@ impl Browser {
     /// Reports a skipped test if no browser is installed.
     pub fn start() -> Option<Browser> {
         let profile = tempfile::tempdir().unwrap();
-        // SAFETY: the call has no arguments and cannot fail.
-        let is_root = unsafe { libc::geteuid() } == 0;
+        let is_root = rustix::process::geteuid().is_root();
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut programs = std::env::split_paths(&path).flat_map(|folder| PROGRAMS.map(|name| folder.join(name)));
         let Some(program) = programs.find(|program| program.is_file()) else {

@@ -4,6 +4,7 @@
 use super::sources::files_in;
 use super::*;
 use crate::backup::harness::{assert_fails, put};
+use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 use std::fs::{self, Permissions};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -97,15 +98,14 @@ fn await_cause(server: &Server, is_selected: impl Fn(&str) -> bool, cause: &str)
 
 /// Runs a command without root's right to ignore the modes of files, and asserts that a failed one creates nothing.
 fn run_on(line: &str, directory: &Path) -> CommandOutput {
-    const DAC_OVERRIDE_AND_READ_SEARCH: [libc::c_ulong; 2] = [1, 2];
     let scratch = tempfile::tempdir().unwrap();
     let line = line.replace("DIR", directory.to_str().unwrap());
     let mut command = ringctl(&Vec::from_iter(line.split(' ')));
     // SAFETY: `prctl` is async-signal-safe, and takes no pointer here. It fails for a user who is not root.
     unsafe {
         command.pre_exec(|| {
-            for capability in DAC_OVERRIDE_AND_READ_SEARCH {
-                libc::prctl(libc::PR_CAPBSET_DROP, capability);
+            for capability in [CapabilitySet::DAC_OVERRIDE, CapabilitySet::DAC_READ_SEARCH] {
+                let _ = remove_capability_from_bounding_set(capability);
             }
             Ok(())
         });
