@@ -2,6 +2,7 @@
 //! commas.
 
 use super::ConfigError;
+use rustix::thread::CpuSet;
 
 /// Parses `--cpus` into CPU numbers, in the order given.
 pub fn parse(text: &str) -> Result<Vec<usize>, ConfigError> {
@@ -9,11 +10,11 @@ pub fn parse(text: &str) -> Result<Vec<usize>, ConfigError> {
     for item in super::input::list(text).iter().map(String::as_str) {
         let (first, last) = item.split_once('-').unwrap_or((item, item));
         let range = match [first, last].map(|number| number.trim().parse::<usize>()) {
-            [Ok(first), Ok(last)] if first <= last && last < libc::CPU_SETSIZE as usize => first..=last,
+            [Ok(first), Ok(last)] if first <= last && last < CpuSet::MAX_CPU => first..=last,
             _ => {
                 return Err(ConfigError::new(format!(
                     "--cpus: {item:?} is not a CPU number below {} or an ascending range such as 2-5",
-                    libc::CPU_SETSIZE
+                    CpuSet::MAX_CPU
                 )));
             }
         };

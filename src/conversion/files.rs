@@ -6,6 +6,7 @@ use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
 use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd_disk::file_system::{FileStatus, FileSystem};
 use ringd_storage::bbolt::FileByteSource;
+use rustix::io::Errno;
 use std::io::{self, Read, Write};
 use std::mem;
 use std::path::Path;
@@ -260,7 +261,7 @@ impl FileWriter {
     pub(super) fn allocate(&mut self, length: u64) -> io::Result<()> {
         let (file, offset) = (self.file.id, 0);
         match self.file.call(Operation::Allocate { file, offset, length }) {
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => Ok(()),
             allocated => allocated.map(drop),
         }
     }

@@ -7,6 +7,7 @@
 //! both are synced. An operation can't be cancelled: its buffer belongs to the disk until the completion hands it back.
 
 use super::buffer::AlignedBuffer;
+use rustix::io::Errno;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -160,14 +161,16 @@ pub struct DiskError {
 /// Whether an error means lost bytes. A direct read reports a bad sector as ENODATA and a failed integrity check as
 /// EILSEQ. File systems report wrong checksums as EBADMSG, and corrupt structures as EUCLEAN.
 pub fn is_medium_error(error: &std::io::Error) -> bool {
-    use libc::{EBADMSG, EILSEQ, EIO, ENODATA, EUCLEAN};
-    matches!(error.raw_os_error(), Some(EIO | ENODATA | EILSEQ | EBADMSG | EUCLEAN))
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::NODATA | Errno::ILSEQ | Errno::BADMSG | Errno::UCLEAN)
+    )
 }
 
 impl DiskError {
     /// Whether the disk is full (ENOSPC or EDQUOT), the only write failure that is not fatal.
     pub fn is_no_space(&self) -> bool {
-        matches!(self.source.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
+        matches!(Errno::from_io_error(&self.source), Some(Errno::NOSPC | Errno::DQUOT))
     }
 
     /// Whether the device or the file system has lost bytes, unlike when the process lacks memory or descriptors.

@@ -4,8 +4,9 @@
 //! The machine can be set to crash after a number of operations. All later ones fail, and the simulation driver notices
 //! and stops the member.
 
-use super::{Disk, DiskCompletion, FaultyDisk, InFlightDiskOp, Operation, errno, file_of};
+use super::{Disk, DiskCompletion, FaultyDisk, InFlightDiskOp, Operation, file_of};
 use crate::disk::DiskError;
+use rustix::io::Errno;
 
 /// A helper thread's handle to the disk. Created for each use.
 pub struct HelperThreadDisk<'a> {
@@ -70,7 +71,7 @@ impl Disk for HelperThreadDisk<'_> {
                     result: Err(DiskError {
                         operation: in_flight.operation.name(),
                         path: self.disk.volume.path_of(&in_flight.operation),
-                        source: errno(libc::EIO),
+                        source: Errno::IO.into(),
                     }),
                 },
             });

@@ -16,7 +16,8 @@
 
 use super::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, FileId, Operation};
 use super::medium::{DurabilityModel, FileContentChange, SeededRng, SimulatedDirectoryOp};
-use super::volume::{InMemoryFileSystem, InodeId, SparseFileContents, errno};
+use super::volume::{InMemoryFileSystem, InodeId, SparseFileContents};
+use rustix::io::Errno;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -35,8 +36,8 @@ pub struct DiskFaultRule {
     pub skip: u64,
     /// How many operations that match this fault rule fail after the skipped ones.
     pub times: u64,
-    /// The injected errno, e.g. `libc::EIO`.
-    pub errno: i32,
+    /// The injected error.
+    pub errno: Errno,
 }
 
 /// One completed operation.
@@ -55,7 +56,7 @@ pub struct CompletedDiskOp {
     /// Whether a write asked to be durable.
     pub durable: bool,
     /// The errno, if the operation failed.
-    pub error: Option<i32>,
+    pub error: Option<Errno>,
 }
 
 #[derive(Clone)]
@@ -272,17 +273,17 @@ impl FaultyDisk {
         let inode = file.and_then(|file| self.volume.inode_of(file));
         let result = match self.injected(&event) {
             None => self.perform(operation, covered),
-            Some(number) => {
+            Some(errno) => {
                 self.perform_failing(operation, covered);
                 Err(DiskError {
                     operation: event.operation,
                     path: event.path.clone(),
-                    source: errno(number),
+                    source: errno.into(),
                 })
             }
         };
         if let Err(error) = &result {
-            event.error = error.source.raw_os_error();
+            event.error = Errno::from_io_error(&error.source);
             if let Some(inode) = inode.filter(|_| !error.is_no_space()) {
                 self.failed.insert(inode);
             }
@@ -321,7 +322,7 @@ impl FaultyDisk {
     }
 
     /// The errno that a fault rule injects for an operation, if any.
-    fn injected(&mut self, event: &CompletedDiskOp) -> Option<i32> {
+    fn injected(&mut self, event: &CompletedDiskOp) -> Option<Errno> {
         let path = event.path.to_string_lossy();
         let matches = |fault: &&mut DiskFaultRule| {
             fault.times > 0

@@ -3,6 +3,7 @@
 use super::*;
 use crate::buffer::AlignedBuffer;
 use crate::disk::OpenMode;
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 
 fn filled(byte: u8, length: usize) -> AlignedBuffer {
@@ -135,7 +136,7 @@ fn operations_in_flight_may_happen_and_never_complete() {
 #[test]
 fn injected_sync_failure_loses_data_permanently() {
     let (mut disk, file) = with_file();
-    let errno = libc::EIO;
+    let errno = Errno::IO;
     disk.add_fault(DiskFaultRule {
         operation: "sync",
         path: "f".into(),

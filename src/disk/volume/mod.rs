@@ -6,6 +6,7 @@
 
 use super::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use super::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -234,16 +235,14 @@ impl InMemoryFileSystem {
         for component in path.components() {
             let Component::Normal(name) = component else { continue };
             let entries = self.directory(inode)?;
-            inode = *entries
-                .get(&*name.to_string_lossy())
-                .ok_or_else(|| errno(libc::ENOENT))?;
+            inode = *entries.get(&*name.to_string_lossy()).ok_or(Errno::NOENT)?;
         }
         Ok(inode)
     }
 
     /// The inode of a path's parent directory, and the path's last component.
     pub(super) fn parent(&self, path: &Path) -> io::Result<(InodeId, String)> {
-        let name = path.file_name().ok_or_else(|| errno(libc::EINVAL))?;
+        let name = path.file_name().ok_or(Errno::INVAL)?;
         let parent = self.resolve(path.parent().unwrap_or(Path::new("")))?;
         self.directory(parent)?;
         Ok((parent, name.to_string_lossy().into_owned()))
@@ -253,16 +252,16 @@ impl InMemoryFileSystem {
     pub fn directory(&self, inode: InodeId) -> io::Result<&BTreeMap<String, InodeId>> {
         match self.inodes.get(&inode) {
             Some(Inode::Directory(entries)) => Ok(entries),
-            Some(Inode::File(_)) => Err(errno(libc::ENOTDIR)),
-            None => Err(errno(libc::ENOENT)),
+            Some(Inode::File(_)) => Err(Errno::NOTDIR.into()),
+            None => Err(Errno::NOENT.into()),
         }
     }
 
     fn directory_mut(&mut self, inode: InodeId) -> io::Result<&mut BTreeMap<String, InodeId>> {
         match self.inodes.get_mut(&inode) {
             Some(Inode::Directory(entries)) => Ok(entries),
-            Some(Inode::File(_)) => Err(errno(libc::ENOTDIR)),
-            None => Err(errno(libc::ENOENT)),
+            Some(Inode::File(_)) => Err(Errno::NOTDIR.into()),
+            None => Err(Errno::NOENT.into()),
         }
     }
 
@@ -270,8 +269,8 @@ impl InMemoryFileSystem {
     pub fn contents(&self, inode: InodeId) -> io::Result<&SparseFileContents> {
         match self.inodes.get(&inode) {
             Some(Inode::File(contents)) => Ok(contents),
-            Some(Inode::Directory(_)) => Err(errno(libc::EISDIR)),
-            None => Err(errno(libc::ENOENT)),
+            Some(Inode::Directory(_)) => Err(Errno::ISDIR.into()),
+            None => Err(Errno::NOENT.into()),
         }
     }
 
@@ -279,8 +278,8 @@ impl InMemoryFileSystem {
     pub fn contents_mut(&mut self, inode: InodeId) -> io::Result<&mut SparseFileContents> {
         match self.inodes.get_mut(&inode) {
             Some(Inode::File(contents)) => Ok(contents),
-            Some(Inode::Directory(_)) => Err(errno(libc::EISDIR)),
-            None => Err(errno(libc::ENOENT)),
+            Some(Inode::Directory(_)) => Err(Errno::ISDIR.into()),
+            None => Err(Errno::NOENT.into()),
         }
     }
 
@@ -318,7 +317,7 @@ impl InMemoryFileSystem {
         match operation {
             Operation::Open { path, mode } => return self.open(path, mode),
             Operation::Close { file } => {
-                self.handles.remove(&file).ok_or_else(|| errno(libc::EBADF))?;
+                self.handles.remove(&file).ok_or(Errno::BADF)?;
                 self.drop_unreachable();
             }
             Operation::Read {
@@ -362,7 +361,7 @@ impl InMemoryFileSystem {
         let inode = if mode == OpenMode::CreateNew {
             let (parent, name) = self.parent(&path)?;
             if self.directory(parent)?.contains_key(&name) {
-                return Err(errno(libc::EEXIST));
+                return Err(Errno::EXIST.into());
             }
             let inode = self.new_inode(Inode::File(SparseFileContents::default()));
             self.directory_mut(parent)?.insert(name, inode);
@@ -386,13 +385,13 @@ impl InMemoryFileSystem {
     }
 
     fn handle(&self, file: FileId) -> io::Result<&OpenFile> {
-        self.handles.get(&file).ok_or_else(|| errno(libc::EBADF))
+        self.handles.get(&file).ok_or(Errno::BADF.into())
     }
 
     fn writable(&mut self, file: FileId) -> io::Result<&mut SparseFileContents> {
         let handle = self.handle(file)?;
         if !handle.writable {
-            return Err(errno(libc::EBADF));
+            return Err(Errno::BADF.into());
         }
         let inode = handle.inode;
         self.contents_mut(inode)
@@ -406,7 +405,7 @@ impl InMemoryFileSystem {
                 .capacity
                 .is_some_and(|capacity| self.allocated() + needed > capacity)
         {
-            return Err(errno(libc::ENOSPC));
+            return Err(Errno::NOSPC.into());
         }
         self.writable(file)
     }
@@ -415,7 +414,7 @@ impl InMemoryFileSystem {
         let (from_parent, from_name) = self.parent(from)?;
         let (to_parent, to_name) = self.parent(to)?;
         let entries = self.directory_mut(from_parent)?;
-        let inode = *entries.get(&from_name).ok_or_else(|| errno(libc::ENOENT))?;
+        let inode = *entries.get(&from_name).ok_or(Errno::NOENT)?;
         entries.remove(&from_name);
         self.directory_mut(to_parent)?.insert(to_name, inode);
         for handle in self.handles.values_mut() {
@@ -433,9 +432,9 @@ impl InMemoryFileSystem {
 
     fn remove(&mut self, path: &Path) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
-        let inode = *self.directory(parent)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
+        let inode = *self.directory(parent)?.get(&name).ok_or(Errno::NOENT)?;
         if self.directory(inode).is_ok() {
-            return Err(errno(libc::EISDIR));
+            return Err(Errno::ISDIR.into());
         }
         self.directory_mut(parent)?.remove(&name);
         self.drop_unreachable();
@@ -447,7 +446,7 @@ impl InMemoryFileSystem {
         self.contents(inode)?;
         let (parent, name) = self.parent(to)?;
         if self.directory(parent)?.contains_key(&name) {
-            return Err(errno(libc::EEXIST));
+            return Err(Errno::EXIST.into());
         }
         self.directory_mut(parent)?.insert(name, inode);
         Ok(())
@@ -456,7 +455,7 @@ impl InMemoryFileSystem {
     fn remove_directory(&mut self, path: &Path) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
         if !self.directory(self.resolve(path)?)?.is_empty() {
-            return Err(errno(libc::ENOTEMPTY));
+            return Err(Errno::NOTEMPTY.into());
         }
         self.directory_mut(parent)?.remove(&name);
         self.drop_unreachable();
@@ -492,11 +491,6 @@ impl InMemoryFileSystem {
         }
         self.inodes.retain(|inode, _| reachable[*inode as usize]);
     }
-}
-
-/// Creates an I/O error from an errno value.
-pub fn errno(number: i32) -> io::Error {
-    io::Error::from_raw_os_error(number)
 }
 
 fn assert_aligned(offset: u64, buffer: &AlignedBuffer) {

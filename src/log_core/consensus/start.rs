@@ -6,6 +6,7 @@ use raft::eraftpb::ConfState;
 use ringd_disk::disk::{Disk, DiskError};
 use ringd_storage::remedy::WAL_REMEDY;
 use ringd_storage::wal;
+use rustix::io::Errno;
 use std::time::Duration;
 
 /// The IDs that identify a member.
@@ -190,7 +191,7 @@ pub(super) fn make_durable<D: Disk>(
             return Err(ReplicaError::Wal(wal::Error::Disk(DiskError {
                 operation: "allocate",
                 path: wal.directory().to_path_buf(),
-                source: std::io::Error::from_raw_os_error(libc::ENOSPC),
+                source: Errno::NOSPC.into(),
             })));
         }
         disk.wait(&mut completions);

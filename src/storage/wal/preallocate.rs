@@ -19,6 +19,7 @@ use super::{Error, Options};
 use crate::limits::{WAL_LARGE_BATCH_BYTES, WAL_PIECE_BYTES};
 use ringd_disk::buffer::{ALIGNMENT, AlignedBuffer};
 use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use rustix::io::Errno;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -109,7 +110,7 @@ pub(crate) struct Preallocator {
 /// Ignores `EOPNOTSUPP` from `fallocate`: zeroing allocates the blocks as well.
 pub(super) fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
     match result {
-        Err(error) if error.source.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
+        Err(error) if Errno::from_io_error(&error.source) == Some(Errno::OPNOTSUPP) => Ok(()),
         other => other,
     }
 }

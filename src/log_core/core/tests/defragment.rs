@@ -3,6 +3,7 @@
 use super::*;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_storage::pages::DefragmentationError;
+use rustix::io::Errno;
 
 const SECRET: &[u8] = b"correct horse battery staple";
 const TOKEN: u64 = u64::MAX;
@@ -87,7 +88,7 @@ fn defragmentation_fails_while_checkpoints_keep_failing_and_can_be_repeated() {
         path: harness.core.pages().path().display().to_string(),
         skip: 0,
         times: 1_000_000,
-        errno: libc::ENOSPC,
+        errno: Errno::NOSPC,
     });
     let result = (0..600).find_map(|_| {
         harness.now += TICK;

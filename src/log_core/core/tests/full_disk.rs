@@ -4,6 +4,7 @@
 use super::*;
 use crate::apply::stall::APPLY_STALL;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use rustix::io::Errno;
 
 const KEYS: usize = 4000;
 
@@ -20,7 +21,7 @@ fn key(number: usize) -> String {
     format!("key {number:0>900}")
 }
 
-fn page_file_fault(errno: i32) -> DiskFaultRule {
+fn page_file_fault(errno: Errno) -> DiskFaultRule {
     DiskFaultRule {
         operation: "write",
         path: "snap/db".to_string(),
@@ -43,7 +44,7 @@ fn stored() -> LogCoreHarness<FaultyDisk> {
 #[test]
 fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     let mut harness = stored();
-    harness.disk.add_fault(page_file_fault(libc::ENOSPC));
+    harness.disk.add_fault(page_file_fault(Errno::NOSPC));
     harness.request(delete_entry("key", "kez"), 0).unwrap().result.unwrap();
     assert!(harness.core.storage.checkpoints().is_over_limit());
     // Each accepted delete is an entry that stays in memory.
@@ -88,7 +89,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
     let mut harness = stored().restart(tight());
     harness.disk.add_fault(DiskFaultRule {
         operation: "read",
-        ..page_file_fault(libc::EIO)
+        ..page_file_fault(Errno::IO)
     });
     harness.request(delete_entry("key", "kez"), 0).unwrap().result.unwrap();
     (0..100).for_each(|_| harness.pass(Duration::from_secs(1)));
@@ -126,7 +127,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         }
         let mut harness = stored().restart(boot);
         if is_disk_full {
-            harness.disk.add_fault(page_file_fault(libc::ENOSPC));
+            harness.disk.add_fault(page_file_fault(Errno::NOSPC));
         }
         harness.request(delete_entry("key", "\0"), 0).unwrap().result.unwrap();
         harness.compact().unwrap().result.unwrap();

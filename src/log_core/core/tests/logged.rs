@@ -4,6 +4,7 @@ use super::rules::{PAGE_FILE, frugal, put_all, tear_meta};
 use super::*;
 use crate::logged::logged;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use rustix::io::Errno;
 
 #[test]
 fn fallback_from_a_torn_meta_page_is_logged() {
@@ -31,7 +32,7 @@ fn file_system_without_hole_punching_is_logged_once() {
             path: PAGE_FILE.to_string(),
             skip: 0,
             times: u64::MAX,
-            errno: libc::EOPNOTSUPP,
+            errno: Errno::OPNOTSUPP,
         });
     }
     let log = logged(|| put_all(&mut LogCoreHarness::start(disk, frugal()), 0..300));

@@ -6,8 +6,9 @@ use crate::repair::scrub::{ScrubStep, Scrubber};
 use ringd_disk::disk::DiskError;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_disk::medium::SeededRng;
-use ringd_disk::volume::{InMemoryFileSystem, errno};
+use ringd_disk::volume::InMemoryFileSystem;
 use ringd_storage::limits::pages::PAGE_BYTES;
+use rustix::io::Errno;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -43,7 +44,7 @@ fn failed_read(path: &Path, source: std::io::Error) -> DiskError {
 /// Runs a pass and returns its findings. `before_read` may run the member, and return an errno for the read.
 fn scrub_with(
     harness: &mut Harness,
-    mut before_read: impl FnMut(&mut Harness, &Path, &Range<u64>) -> Option<i32>,
+    mut before_read: impl FnMut(&mut Harness, &Path, &Range<u64>) -> Option<Errno>,
 ) -> Vec<ScrubStep> {
     let mut scrubber = Scrubber::new(&harness.core.scrub_targets().unwrap());
     let mut findings = Vec::new();
@@ -52,7 +53,7 @@ fn scrub_with(
             ScrubStep::Read { path, ranges } => {
                 for range in ranges {
                     let result = match before_read(harness, &path, &range) {
-                        Some(number) => Err(failed_read(&path, errno(number))),
+                        Some(errno) => Err(failed_read(&path, errno.into())),
                         None => read(harness.disk.volume(), &path, &range),
                     };
                     scrubber.completed(result.as_deref());
@@ -195,21 +196,21 @@ fn read_error_is_a_finding_only_if_it_persists_and_concerns_the_data() {
         None
     });
     for (bad_path, offset) in reads {
-        let mut fail = |number: i32, mut times: u32| {
+        let mut fail = |errno: Errno, mut times: u32| {
             scrub_with(&mut harness, |_, path, range| {
                 let fails = path == bad_path && range.contains(&offset) && times > 0;
                 times -= u32::from(fails);
-                fails.then_some(number)
+                fails.then_some(errno)
             })
         };
-        assert_eq!(fail(libc::EIO, 1), []);
-        let findings = fail(libc::EIO, u32::MAX);
+        assert_eq!(fail(Errno::IO, 1), []);
+        let findings = fail(Errno::IO, u32::MAX);
         assert!(format!("{findings:?}").contains("Input/output error"), "{findings:?}");
         assert!(matches!(
             findings[..],
             [ScrubStep::CorruptPage(_) | ScrubStep::Rewritable(_)]
         ));
-        assert!(matches!(fail(libc::EMFILE, u32::MAX)[..], [ScrubStep::Failed(_)]));
+        assert!(matches!(fail(Errno::MFILE, u32::MAX)[..], [ScrubStep::Failed(_)]));
     }
 }
 
@@ -280,7 +281,7 @@ fn rule_43_segment_stays_until_both_meta_pages_have_its_entries() {
         path: "snap/db".to_string(),
         skip: 0,
         times: u64::MAX,
-        errno: libc::ENOSPC,
+        errno: Errno::NOSPC,
     });
     (0..50).for_each(|_| harness.pass(TICK));
     assert!(harness.core.storage.checkpoints().covers(harness.core.state()));
@@ -319,7 +320,7 @@ fn rule_42_recycled_segment_is_no_finding() {
         path: ".tmp".to_string(),
         skip: 0,
         times: u64::MAX,
-        errno: libc::ENOSPC,
+        errno: Errno::NOSPC,
     });
     let write = |harness: &mut Harness| {
         let request = delete_entry(vec![b'k'; 300_000], "");

@@ -7,6 +7,7 @@ use crate::peer_protocol::messages::TransportEvent;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use rustix::io::Errno;
 use std::path::Path;
 
 const PAGE_FILE: &str = "/data/member/snap/db";
@@ -384,7 +385,7 @@ fn compaction_retries_a_failed_read_without_an_alarm() {
         path: PAGE_FILE.to_string(),
         skip: 0,
         times: 1,
-        errno: libc::EIO,
+        errno: Errno::IO,
     });
     harness.compact().unwrap().result.unwrap();
     assert_eq!(harness.core.state().keys().revisions(), 12, "nothing could be read");

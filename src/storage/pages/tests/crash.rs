@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use ringd_disk::disk::DiskCompletion;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use rustix::io::Errno;
 
 fn created(seed: u64) -> (FaultyDisk, PageStore) {
     let mut disk = FaultyDisk::new(seed);
@@ -196,7 +197,7 @@ fn fail_sync_during_open(disk: &mut FaultyDisk, seed: u64) {
         path: String::new(),
         skip: 0,
         times: 1,
-        errno: libc::EIO,
+        errno: Errno::IO,
     });
     let died = PageStore::open(disk, Path::new(PATH), options());
     assert!(matches!(died, Err(FatalStoreError::Disk { .. })));
@@ -253,7 +254,7 @@ fn creation_is_atomic() {
             path: String::new(),
             skip: seed % 8,
             times: 1,
-            errno: libc::EIO,
+            errno: Errno::IO,
         });
         let created = PageStore::create(&mut disk, Path::new(PATH), options());
         let acknowledged = created.is_ok();
@@ -328,7 +329,7 @@ fn enospc_at_any_write_aborts_the_checkpoint_and_a_retry_succeeds() {
                 path: PATH.into(),
                 skip,
                 times: 3,
-                errno: libc::ENOSPC,
+                errno: Errno::NOSPC,
             });
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
                 Ok(None) => break,
@@ -368,7 +369,7 @@ fn disk_errors_are_typed_and_never_retried() {
                 path: PATH.into(),
                 skip,
                 times: 1,
-                errno: libc::EIO,
+                errno: Errno::IO,
             });
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
                 Ok(None) if !store.take_warnings().is_empty() => assert_matches_model(&mut disk, &store, &next),
@@ -384,7 +385,7 @@ fn disk_errors_are_typed_and_never_retried() {
                     assert_matches_model(&mut disk, &store, &model);
                 }
                 Err(FatalStoreError::Disk { source, .. }) => {
-                    assert_eq!(source.source.raw_os_error(), Some(libc::EIO));
+                    assert_eq!(Errno::from_io_error(&source.source), Some(Errno::IO));
                     assert!(matches!(store.step(&mut disk), Err(FatalStoreError::Dead)));
                 }
                 other => panic!("{operation}: {other:?}"),
@@ -510,14 +511,14 @@ fn full_flag_clears_once_the_disk_has_space() {
                     path: PATH.into(),
                     skip: 1,
                     times: 1,
-                    errno: libc::ENOSPC,
+                    errno: Errno::NOSPC,
                 });
                 disk.add_fault(DiskFaultRule {
                     operation: "allocate",
                     path: PATH.into(),
                     skip: 0,
                     times: 1,
-                    errno: libc::ENOSPC,
+                    errno: Errno::NOSPC,
                 });
                 let refused = store.run(&mut disk, batch.cut()).unwrap();
                 assert!(

@@ -11,6 +11,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use ringd_disk::buffer::is_zero;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 
 const MIB: u64 = 1 << 20;
@@ -403,10 +404,10 @@ fn a_failed_write_or_sync_stops_the_store_in_every_phase() {
                 path: PATH.into(),
                 skip,
                 times: 1,
-                errno: libc::EIO,
+                errno: Errno::IO,
             });
             let result = fixture.store.run_defragmentation(&mut fixture.disk, drop);
-            if fixture.disk.events().iter().all(|event| event.error != Some(libc::EIO)) {
+            if fixture.disk.events().iter().all(|event| event.error != Some(Errno::IO)) {
                 break;
             }
             let Err(FatalStoreError::Disk { doing, .. }) = result else {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::wal::record::{ConfState, Snapshot};
+use rustix::io::Errno;
 
 /// An appended record.
 #[derive(Clone, Debug, PartialEq)]
@@ -202,7 +203,7 @@ impl CrashTestRun {
                     path: String::new(),
                     skip: self.random.below(40),
                     times: u64::MAX,
-                    errno: libc::EIO,
+                    errno: Errno::IO,
                 });
                 let _ = self.recover(&mut again);
                 again.clear_faults();

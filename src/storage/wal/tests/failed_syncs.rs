@@ -7,6 +7,7 @@ use crate::wal::segment::{SegmentName, write_head};
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{OpenMode, Operation};
 use ringd_disk::faulty::DiskFaultRule;
+use rustix::io::Errno;
 
 /// Fails a recovery at the segment sync after `skip` successful ones. Only the process dies, so the dropped bytes stay
 /// readable in the page cache.
@@ -16,7 +17,7 @@ fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed:
         path: ".wal".into(),
         skip,
         times: 1,
-        errno: libc::EIO,
+        errno: Errno::IO,
     });
     let died = recover(disk, Path::new(DIRECTORY), options.clone(), 0, 0);
     assert!(matches!(died, Err(Error::Disk(_))));
@@ -255,7 +256,7 @@ fn rule_1_torn_slow_batch_is_erased_whichever_sync_fails() {
             path: ".wal".into(),
             skip: 1 + seed % 2,
             times: 1,
-            errno: libc::EIO,
+            errno: Errno::IO,
         });
         let _ = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0);
         harness.disk.clear_faults();

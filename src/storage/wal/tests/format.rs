@@ -5,6 +5,7 @@ use crate::wal::record::{ConfState, Snapshot};
 use crate::wal::segment::SegmentName;
 use proptest::prelude::*;
 use ringd_disk::disk::Operation;
+use rustix::io::Errno;
 
 /// The first 0x40 bytes of a WAL written by etcd 3.7.1 for member abc of cluster def.
 const ETCD_HEAD: [u8; 0x40] = [
@@ -105,7 +106,7 @@ fn creating_is_atomic_with_and_without_the_directory() {
                 path: String::new(),
                 skip,
                 times: u64::MAX,
-                errno: libc::EIO,
+                errno: Errno::IO,
             };
             disk.add_fault(fault);
             let done = create(&mut disk, Path::new(DIRECTORY), METADATA, options()).is_ok();

@@ -3,6 +3,7 @@
 use super::*;
 use crate::wal::housekeeping::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
 use ringd_disk::faulty::DiskFaultRule;
+use rustix::io::Errno;
 
 const STEPS: u64 = 4;
 const ENTRY_BYTES: usize = 1 << 20;
@@ -71,7 +72,7 @@ fn a_full_disk_ends_the_pacing_of_a_purge_in_progress() {
 
 #[test]
 fn a_segment_that_cannot_be_opened_or_shrunk_is_still_purged() {
-    for (operation, errno) in [("open", libc::EMFILE), ("shrink", libc::ENOSPC)] {
+    for (operation, errno) in [("open", Errno::MFILE), ("shrink", Errno::NOSPC)] {
         let mut harness = two_segments();
         let before = harness.disk.volume().allocated();
         harness.disk.add_fault(DiskFaultRule {

@@ -7,6 +7,7 @@ use crate::wal::segment::{SegmentName, write_head};
 use ringd_disk::disk::Operation;
 use ringd_disk::faulty::{CompletedDiskOp, DiskFaultRule};
 use ringd_disk::volume::SparseFileContents;
+use rustix::io::Errno;
 
 /// Writes three WAL batches of one entry each. Returns the offset where each begins, and where the last ends.
 fn three_batches(length: usize) -> (WalWriterFixture, [u64; 4]) {
@@ -378,7 +379,7 @@ fn member_restarts_after_a_batch_that_is_longer_than_a_segment_has_filled_the_di
             path: ".wal".into(),
             skip: 0,
             times: 100,
-            errno: libc::EOPNOTSUPP,
+            errno: Errno::OPNOTSUPP,
         });
         harness.put(2, 1, length);
         while harness.step().is_ok() {
@@ -511,13 +512,13 @@ fn corruption_in_an_earlier_segment_fails_startup() {
 #[test]
 fn failed_operation_is_fatal_and_never_retried() {
     let cases = [
-        ("write", "0000000000000000-0000000000000000.wal", libc::EIO),
-        ("write", "0000000000000000-0000000000000000.wal", libc::ENOSPC),
-        ("write", "0.tmp", libc::EIO),
-        ("sync", "0.tmp", libc::EIO),
-        ("rename", "0.tmp", libc::EIO),
-        ("sync directory", "wal", libc::EIO),
-        ("write", "0000000000000001", libc::EIO),
+        ("write", "0000000000000000-0000000000000000.wal", Errno::IO),
+        ("write", "0000000000000000-0000000000000000.wal", Errno::NOSPC),
+        ("write", "0.tmp", Errno::IO),
+        ("sync", "0.tmp", Errno::IO),
+        ("rename", "0.tmp", Errno::IO),
+        ("sync directory", "wal", Errno::IO),
+        ("write", "0000000000000001", Errno::IO),
     ];
     for (operation, path, errno) in cases {
         let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
@@ -543,7 +544,7 @@ fn failed_operation_is_fatal_and_never_retried() {
             text.starts_with(&format!("WAL: {operation} ")) && text.contains(path),
             "{text}"
         );
-        assert!(text.contains(&format!("os error {errno}")), "{text}");
+        assert!(text.contains(&format!("os error {}", errno.raw_os_error())), "{text}");
         assert!(harness.writer.has_failed());
         while harness.disk.in_flight() > 0 {
             let _ = harness.step();

@@ -3,6 +3,7 @@
 use super::*;
 use crate::wal::segment::SegmentName;
 use ringd_disk::faulty::{CompletedDiskOp, DiskFaultRule};
+use rustix::io::Errno;
 
 /// A WAL that keeps `max_wals` segments.
 fn keeping(max_wals: usize) -> WalWriterFixture {
@@ -47,14 +48,14 @@ fn full_disk_during_zeroing_is_not_fatal() {
         path: "0.tmp".into(),
         skip: 0,
         times: 2,
-        errno: libc::ENOSPC,
+        errno: Errno::NOSPC,
     });
     harness.disk.add_fault(DiskFaultRule {
         operation: "open",
         path: "0.tmp".into(),
         skip: 0,
         times: 2,
-        errno: libc::EDQUOT,
+        errno: Errno::DQUOT,
     });
     harness.flush_each(1..=20, 3000);
     assert!(!harness.writer.no_space());
@@ -195,7 +196,7 @@ fn rule_4_large_batches_skip_zeroing_if_fallocate_is_supported() {
         path: ".tmp".into(),
         skip: 0,
         times: 100,
-        errno: libc::EOPNOTSUPP,
+        errno: Errno::OPNOTSUPP,
     };
     assert!(preallocation_zeros_ratio(300_000, None) < 0.3);
     assert!(preallocation_zeros_ratio(300_000, Some(unsupported)) > 0.9);

@@ -4,6 +4,7 @@ use super::*;
 use crate::wal::{IncompleteWalError, NewestSegmentFile, StoredTerm};
 use ringd_disk::disk::Operation;
 use ringd_disk::faulty::DiskFaultRule;
+use rustix::io::Errno;
 
 const SNAP: &str = "/snap";
 
@@ -144,7 +145,7 @@ fn full_data_disk_or_removed_tracker_file_does_not_stop_the_wal() {
         path: "last-wal".to_string(),
         skip: 0,
         times: 1,
-        errno: libc::ENOSPC,
+        errno: Errno::NOSPC,
     });
     fill(&mut harness, 3);
     assert!(without_last(&harness, 1).is_none() && without_last(&harness, 2).is_some());

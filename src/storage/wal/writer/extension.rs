@@ -5,6 +5,7 @@ use crate::limits::{WAL_SLOW_BATCH_BYTES_MAX, WAL_SLOW_BATCH_BYTES_MIN};
 use crate::wal::Error;
 use crate::wal::capacity::ENTRY_OVERHEAD;
 use ringd_disk::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use rustix::io::Errno;
 use std::time::Duration;
 
 /// After a batch that took this long, a full segment is extended, because a rotation takes three syncs.
@@ -83,7 +84,7 @@ impl Writer {
                 self.capacities.pop_back();
                 self.capacities.push_back(capacity);
             }
-            Err(error) if error.is_no_space() || error.source.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+            Err(error) if error.is_no_space() || Errno::from_io_error(&error.source) == Some(Errno::OPNOTSUPP) => {
                 self.may_extend = false;
             }
             Err(error) => return Err(error.into()),

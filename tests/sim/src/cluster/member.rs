@@ -37,6 +37,7 @@ use ringd_state_machine::state::members::Member as MemberRecord;
 use ringd_storage::pages::{CompressionOptions, PageStore};
 use ringd_storage::wal::offline::SegmentReader;
 use ringd_storage::wal::{self, Metadata, SegmentName, StoredTerm, WalRecordPayload};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -435,7 +436,7 @@ impl Member {
             path: String::new(),
             skip: interruption.skip,
             times: u64::MAX,
-            errno: libc::EIO,
+            errno: Errno::IO,
         });
         drop(self.try_start(true_us));
         self.disk.clear_faults();

@@ -6,6 +6,7 @@ use ringd_disk::memory::MemoryDisk;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_storage::pages::{CheckpointInput, KeyVersionToStore, PageStreamExporter, PageStreamStep, RecordId};
 use ringd_storage::pages::{Options, StateMachineMetadata};
+use rustix::io::Errno;
 
 const DIRECTORY: &str = "/";
 const MEMBERSHIP: &str = r#"{"voters":[1,2],"learners":[3],"owner":{"member":1,"cluster":9}}"#;
@@ -130,7 +131,7 @@ fn file_whose_sync_has_failed_is_not_resumed() {
         path: String::new(),
         skip: 0,
         times: 1,
-        errno: libc::EIO,
+        errno: Errno::IO,
     });
     let failed = receive(&mut disk, &source, |_, _| {});
     assert!(matches!(failed, Err(NativeReceiveError::Disk(_))), "{failed:?}");

@@ -7,6 +7,7 @@ use ringd_disk::faulty::DiskFaultRule;
 use ringd_disk::medium::SeededRng;
 use ringd_log_core::peer_protocol::messages::TransportEvent;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -329,7 +330,7 @@ impl SimulatedCluster {
             path: path.to_string(),
             skip,
             times: 1,
-            errno: libc::EIO,
+            errno: Errno::IO,
         };
         let member = self.members.get_mut(&id).expect("the member is up");
         member.disk.add_fault(fault);

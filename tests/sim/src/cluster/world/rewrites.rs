@@ -6,6 +6,7 @@ use crate::cluster::{InjectedBug, SimulatedCluster};
 use ringd_disk::faulty::DiskFaultRule;
 use ringd_log_core::mailbox::scrub::ScrubTargets;
 use ringd_log_core::repair::scrub::{ScrubStep, Scrubber};
+use rustix::io::Errno;
 
 /// The least time between two steps of a member's scrubber, in which its log core runs on.
 const SCRUB_STEP_US: u64 = 100_000;
@@ -45,7 +46,7 @@ impl SimulatedCluster {
             path: "wal".to_string(),
             skip: 0,
             times: u64::MAX,
-            errno: libc::ENOSPC,
+            errno: Errno::NOSPC,
         });
         self.nemesis.full.insert(id, until_us);
         self.report.full_disks += 1;
