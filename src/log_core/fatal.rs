@@ -21,7 +21,7 @@ pub enum FatalError {
     /// [`PostSnapshotState`](super::core::PostSnapshotState).
     #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
-    /// A repair continues in a new process, once the caller has passed this to `repair::prepare_restart`.
+    /// A repair continues in a new process, once the caller has passed this to `boot::repair::prepare_restart`.
     #[error("restarting to repair this member")]
     Restart(RepairRestart),
     /// A snapshot installation failed midway: it is unknown whether the old or the new state is on disk, so neither can

@@ -5,17 +5,19 @@
 //!
 //! [`start`] has the steps in order. `database`, `pairing` and `directory` check and open the files, `restore` rebuilds
 //! the state. `backup` creates a member's directory and `defragment` shrinks its page file, both while no log core
-//! runs. `snapshots::startup` completes an interrupted installation, and `repair::startup` prepares another attempt
-//! after a corrupt file.
+//! runs. `installation` completes the installation of a snapshot, and `repair` prepares another attempt after a corrupt
+//! file.
 
 pub mod backup;
 pub mod database;
 pub mod defragment;
 pub mod directory;
 mod error;
+pub(super) mod installation;
 mod options;
 pub mod pairing;
 mod position;
+pub mod repair;
 mod restore;
 
 use super::apply::loader::ApplyPageLoader;
@@ -25,7 +27,6 @@ use super::fatal::{FatalError, PageFileLoadError};
 use super::membership::attributes::MemberAttributes;
 use super::membership::recovery;
 use super::repair::lost_term;
-use super::snapshots;
 use super::space;
 use super::space::headroom::reserve_growth;
 use crate::consensus::replica::{InitialMember, Replica};
@@ -76,7 +77,7 @@ impl<F: Fn() -> Duration> StartupClock for F {
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     directory::refuse_etcd_data(disk, &boot)?;
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
-    snapshots::startup::finish(disk, &boot)?;
+    installation::finish(disk, &boot)?;
     let lost_state = boot.repair.lost_state.clone();
     let mut store = match lost_state {
         Some(_) => open_empty_pages(disk, &boot)?,

@@ -13,7 +13,7 @@ pub(crate) fn among(names: &[String]) -> Option<u64> {
 }
 
 /// Durably records that entries of `term` and earlier ones may be lost.
-pub(super) fn record<D: Disk>(disk: &mut D, snap: &Path, term: u64) -> Result<(), DiskError> {
+pub(crate) fn record<D: Disk>(disk: &mut D, snap: &Path, term: u64) -> Result<(), DiskError> {
     if among(&disk.list(snap)?) < Some(term) {
         let (file, _) = disk.open(&snap.join(format!("{PREFIX}{term:016x}")), OpenMode::CreateNew)?;
         disk.call(Operation::Close { file })?;

@@ -46,8 +46,8 @@
 //! unreadable never raises the alarm. A corrupt page makes a running member exit only if an entry cannot be applied
 //! without that page, and no repair is possible.
 //!
-//! **Startup fails on a corrupt file.** [`plan`] chooses a [`RepairPlan`] from the error, [`prepare`] changes the data
-//! directory, and startup runs again. A member without a usable page file then begins at phase 3.
+//! **Startup fails on a corrupt file.** `boot::repair` chooses a plan from the error and changes the data directory,
+//! and startup runs again. A member without a usable page file then begins at phase 3.
 //!
 //! **The leader's heartbeats show that the log has lost entries.** The process restarts, records the lost term, and
 //! gets the entries again from a leader of a later term. A member that cannot recover in this way exits (rule 23).
@@ -66,7 +66,7 @@
 //!
 //! * A member with a corrupt page still hands over and drains, and then waits out of service in phase 3. A sole voter
 //!   raises CORRUPT instead, and an unreadable sector begins no repair.
-//! * A failed startup is final, unless its plan is [`RepairPlan::SkipRetainedEntries`].
+//! * A failed startup is final, unless its plan is `RepairPlan::SkipRetainedEntries`.
 //! * A member whose log has lost entries exits.
 //!
 //! Scrubbing, rewrites from memory and the requests for a peer's value do not depend on the allowance.
@@ -77,7 +77,7 @@
 //! * `self_repair` decides when a repair begins, advances and ends. `phases` has the legal steps and their states.
 //! * `corruption` proposes the CORRUPT alarm, and times the exit of a member whose apply is halted.
 //! * `divergence` judges the members' hashes. `comparisons` requests those hashes and the values for delta entries.
-//! * `startup` has the plans of a failed startup, and `options` what the next startup must know of them.
+//! * `boot::repair` has the plans of a failed startup, and `options` what the next startup must know of them.
 //! * `log_loss` detects lost entries, `lost_term` records their term, and `new_term` asks for a new leader.
 //! * `scrub` verifies the files step by step. `rewrite` replaces bytes from memory; `storage` owns it.
 //!
@@ -105,10 +105,8 @@ pub(super) mod phases;
 pub(super) mod rewrite;
 pub mod scrub;
 pub(super) mod self_repair;
-pub(super) mod startup;
 
 pub use options::{LostState, RepairOptions};
-pub use startup::{RepairPlan, cause, plan, prepare, prepare_restart};
 
 use super::context::LogContext;
 use super::fatal::FatalError;

@@ -7,7 +7,7 @@
 //! 3. The WAL restarts from the snapshot.
 //! 4. The new page file replaces the old one.
 //!
-//! After step 2 the log core restarts, and `snapshots::startup` performs steps 3 and 4, exactly as after a crash.
+//! After step 2 the log core restarts, and `boot::installation` performs steps 3 and 4, exactly as after a crash.
 //!
 //! As in etcd, a request whose entry is covered by the snapshot times out. Also as in etcd, the member keeps responding
 //! to heartbeats, so that a leader which needs it for a quorum stays in office, and serves reads and lease renewals.

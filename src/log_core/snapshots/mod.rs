@@ -5,9 +5,8 @@
 //!    the transport calls them on background threads.
 //! 2. `install` decides in the log core whether to take that file. The log core then stops using its state, and the
 //!    transport renames the file to the name that startup looks for.
-//! 3. `startup` restarts the WAL from the snapshot and replaces the page file, exactly as it would after a crash. A new
-//!    log core then takes over the pending requests (`core::handoff`).
+//! 3. `boot::installation` restarts the WAL from the snapshot and replaces the page file, exactly as it would after a
+//!    crash. A new log core then takes over the pending requests (`core::handoff`).
 
 pub(super) mod install;
 pub mod receiver;
-pub(super) mod startup;

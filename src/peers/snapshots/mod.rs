@@ -55,7 +55,7 @@
 //! of a bbolt snapshot. These parts lie in other layers:
 //!
 //! * The log core has whatever the simulation must run without sockets. `log_core::snapshots::receiver` writes,
-//!   verifies, converts and renames the files, and `log_core::snapshots::startup` completes an installation. Raft
+//!   verifies, converts and renames the files, and `log_core::boot::installation` completes an installation. Raft
 //!   decides when a snapshot is sent, and `log_core::checkpoint::retention` keeps the entries after it.
 //! * The checks of a snapshot's contents are separate for each format, and end in `NativeReceiver::finish` and
 //!   `SnapshotReceiver::finish`. A leader whose native snapshot fails such a check sends bbolt next.

@@ -19,6 +19,7 @@ use ringd_disk::medium::SeededRng;
 use ringd_log_core::RepairAllowance;
 use ringd_log_core::assembly::presence::Seat;
 use ringd_log_core::boot::directory::INSTALLING_FILE;
+use ringd_log_core::boot::repair::{self, RepairPlan};
 use ringd_log_core::boot::{BootError, BootOptions, applied, start};
 use ringd_log_core::consensus::replica::{Identity, ReplicaError};
 use ringd_log_core::core::{FatalError, LogCore, RepairRestart};
@@ -28,7 +29,7 @@ use ringd_log_core::peer_protocol::messages::{
     HashRequest, RepairRequest, SnapshotInstallDecision, SnapshotRefusal, TransportCommand, TransportEvent,
     VersionQuery,
 };
-use ringd_log_core::repair::{self, RepairOptions, RepairPlan};
+use ringd_log_core::repair::RepairOptions;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::features::FeatureSet;

@@ -427,7 +427,7 @@ fn rule_9_rename_is_durable_before_the_wal_restarts() {
     let (from, to) = (snap(RECEIVED_FILE), snap(INSTALLING_FILE));
     disk.call(Operation::Rename { from, to }).unwrap();
     let mut recorded = RecordingDisk { disk, done: Vec::new() };
-    crate::snapshots::startup::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();
+    crate::boot::installation::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();
     let first = |name: &str| recorded.done.iter().position(|(operation, _)| *operation == name);
     let synced = recorded.done.iter().position(|(operation, path)| {
         *operation == "sync directory" && path.as_deref() == Some(Path::new("/data/member/snap"))

@@ -9,8 +9,8 @@ use ringd_log_core::assembly::known_peers::KnownPeers;
 use ringd_log_core::assembly::obstacle::Obstacle;
 use ringd_log_core::assembly::presence::JoiningMember;
 use ringd_log_core::assembly::volume::{MemberVolume, SetAside, VolumeContents};
+use ringd_log_core::boot::repair;
 use ringd_log_core::core::{FatalError, LogCore};
-use ringd_log_core::repair;
 use ringd_storage::wal::Metadata;
 use std::mem::discriminant;
 

@@ -3,12 +3,10 @@
 //! `snapshots::install` lists the steps. Startup performs the last two: it restarts the WAL from the
 //! snapshot, and renames the snapshot's page file over the old one.
 
-use crate::boot::directory::{
-    EMPTY_PAGE_FILE, INSTALLING_FILE, PAGE_FILE, RECEIVED_FILE, SNAPSHOT_FILE, snap_directory,
-};
-use crate::boot::{BootError, BootOptions, applied};
+use super::directory::{EMPTY_PAGE_FILE, INSTALLING_FILE, PAGE_FILE, RECEIVED_FILE, SNAPSHOT_FILE, snap_directory};
+use super::repair::set_page_file_aside;
+use super::{BootError, BootOptions, applied};
 use crate::consensus::bootstrap::restart_from_snapshot;
-use crate::repair::startup::set_page_file_aside;
 use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_storage::pages::PageStore;
 use std::path::Path;

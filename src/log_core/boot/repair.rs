@@ -2,13 +2,13 @@
 //! cluster. See `docs/operating/repair.md`. Each step can be repeated after a crash, and none deletes the only copy of
 //! anything.
 
-use super::{LostState, lost_term};
-use crate::boot::database::{DatabaseKind, has_files_of_ringd};
-use crate::boot::directory::{CORRUPT_FILE, INSTALLING_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
-use crate::boot::{BootError, BootOptions, applied, pairing};
+use super::database::{DatabaseKind, has_files_of_ringd};
+use super::directory::{CORRUPT_FILE, INSTALLING_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
+use super::{BootError, BootOptions, applied, pairing};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaError;
 use crate::fatal::{FatalError, PageFileLoadError, RepairRestart};
+use crate::repair::{LostState, lost_term};
 use ringd_disk::disk::{Disk, DiskError, Operation};
 use ringd_storage::pages::{FatalStoreError, PageStore};
 use ringd_storage::wal::{self, IncompleteWalError, StoredTerm};
@@ -256,7 +256,7 @@ fn empty_page_file<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), Boot
 }
 
 /// Keeps the corrupt page file for the operator, in place of an earlier one.
-pub(crate) fn set_page_file_aside<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
+pub(super) fn set_page_file_aside<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
     if matches!(
         DatabaseKind::of(disk, snap)?,
         DatabaseKind::Missing | DatabaseKind::Guard
