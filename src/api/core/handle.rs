@@ -5,7 +5,7 @@
 
 use super::access::authn::Authenticator;
 use super::{ApiCore, ApiSettings, CallParts, CoreEnv, CoreHandle, HasherParts, PeerLink, ReadPath, Watches};
-use crate::leases::Leases;
+use crate::core::leases::Leases;
 use ringd_grpc_server::{
     Connections, InProcessGrpcCall, InProcessGrpcClient, InProcessGrpcStream, Net, OriginatingClientRequest,
 };

@@ -1,12 +1,13 @@
 //! Takes the batches of `api::leases::queue` to the leader, whichever member that is, and delivers the
 //! answers. A batch has one task, and one timer serves all.
 
-use super::{Leases, keep_alive, service};
+use super::{keep_alive, service};
+use crate::core::leases::Leases;
+use crate::core::leases::queue::{Batch, BatchedRequest};
+use crate::core::leases::requests::LeaseRequest;
 use crate::core::{CallParts, CoreHandle, query, read_index};
 use crate::error;
 use crate::leases::leader::{LeaseBatchRequest, Route};
-use crate::leases::queue::{Batch, BatchedRequest};
-use crate::leases::requests::LeaseRequest;
 use crate::limits::leases::{BATCHES_MAX, PIPELINES_MAX};
 use ringd_grpc_server::Net;
 use ringd_grpc_server::limits::NET_TICK;

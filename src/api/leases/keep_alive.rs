@@ -1,11 +1,11 @@
 //! Keep-alive streams: their requests, their responses and the backpressure between the two.
 
-use super::Leases;
 use crate::core::call::table::Calls;
+use crate::core::leases::Leases;
+use crate::core::leases::queue::BatchedRequest;
+use crate::core::leases::requests::RenewalResult;
 use crate::core::{CallParts, Caller, LocalMetrics, RequestState};
 use crate::error;
-use crate::leases::queue::BatchedRequest;
-use crate::leases::requests::RenewalResult;
 use crate::limits::leases::{LIGHT_STREAM_REQUESTS, REQUESTS_MAX, STREAM_REQUESTS_MAX};
 use crate::method::Method;
 use bytes::Bytes;

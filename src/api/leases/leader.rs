@@ -3,7 +3,7 @@
 //! etcd and ringd 0.3 lack the route for batches. A follower learns that from their first response in a term, and then
 //! pipelines etcd's requests instead.
 
-use super::queue::LeaseQueues;
+use crate::core::leases::queue::LeaseQueues;
 use crate::core::{CoreEnv, CoreHandle, ReadPath, query};
 use crate::limits::leases::BATCH_LEASES;
 use prost::Message;

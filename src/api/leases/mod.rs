@@ -25,34 +25,9 @@
 //!    fails once its oldest request has waited for the request timeout.
 //!
 //! `service` has the other methods of the Lease service. A TTL query takes steps 2 to 5, in a queue of its own. The
-//! bounds are in `limits::leases`.
+//! state (`renewers`, `requests` and `queue`) is in `api::core::leases`, and the bounds are in `limits::leases`.
 
 pub(super) mod batches;
 pub(super) mod keep_alive;
 pub(super) mod leader;
-mod queue;
-mod renewers;
-pub(super) mod requests;
 pub(super) mod service;
-
-use queue::LeaseQueues;
-use renewers::LeaseRenewers;
-use ringd_memory::pool::{Account, Class, Pool};
-
-/// One serve core's state for keep-alives and TTL queries. The requests themselves stay with their calls.
-pub(super) struct Leases {
-    queues: LeaseQueues,
-    renewers: LeaseRenewers,
-    /// The memory of the pending requests.
-    memory: Account,
-}
-
-impl Leases {
-    pub(super) fn new(pool: &Pool) -> Leases {
-        Leases {
-            queues: LeaseQueues::default(),
-            renewers: LeaseRenewers::default(),
-            memory: pool.account(Class::Requests, 0),
-        }
-    }
-}

@@ -1,6 +1,6 @@
 //! The Lease service, apart from keep-alives.
 
-use super::Leases;
+use crate::core::leases::Leases;
 use crate::core::{CallParts, Caller, Context, TaskExit, TaskPriority};
 use crate::encode::encode;
 use crate::error;

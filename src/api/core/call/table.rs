@@ -3,11 +3,11 @@
 use super::caller::Caller;
 use super::task_requests::{HeldRequest, TaskRequests};
 use crate::core::access::credentials::Credentials;
+use crate::core::leases::requests::{LeaseRequest, LeaseRequests, RenewalResult};
 use crate::core::observers::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use crate::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use crate::core::observers::spans::{SpanContext, Tracer};
 use crate::error;
-use crate::leases::requests::{LeaseRequest, LeaseRequests, RenewalResult};
 use crate::method::{Method, Permission};
 use bytes::Bytes;
 use ringd_flow::{Flow, Wait, WaitReason};

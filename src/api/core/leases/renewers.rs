@@ -11,7 +11,7 @@ pub(crate) struct LeaseRenewers(HashMap<i64, DelegatedRenewer>);
 
 impl LeaseRenewers {
     /// Renews a lease and returns its TTL; `None` if the log core has to renew it. `now` is on that thread's clock.
-    pub(super) fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
+    pub(crate) fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
         let ttl_s = self.0.get(&id)?.renew(now);
         if ttl_s.is_none() {
             self.0.remove(&id);
@@ -20,7 +20,7 @@ impl LeaseRenewers {
     }
 
     /// Stores the handle for renewing a lease locally. When the map is full, every second entry is evicted.
-    pub(super) fn insert(&mut self, id: i64, renewer: Option<DelegatedRenewer>) {
+    pub(crate) fn insert(&mut self, id: i64, renewer: Option<DelegatedRenewer>) {
         let Some(renewer) = renewer else { return };
         if self.0.len() >= API_RENEWERS {
             let mut stays = false;

@@ -37,9 +37,9 @@ pub(crate) struct LeaseRequests {
     /// Since when the oldest pending request has been the oldest. As in etcd, its timeout starts only then.
     pub waiting_since: Duration,
     /// Whether the call is in its queue's list of ready calls.
-    pub(super) is_ready: bool,
+    pub(crate) is_ready: bool,
     /// Whether the call is in its queue's list of deferred calls.
-    pub(super) is_deferred: bool,
+    pub(crate) is_deferred: bool,
 }
 
 impl LeaseRequests {
@@ -56,7 +56,7 @@ impl LeaseRequests {
     }
 
     /// Marks the next unsent request as sent, and returns its sequence number and lease ID.
-    pub(super) fn take_unsent(&mut self) -> Option<(usize, i64)> {
+    pub(crate) fn take_unsent(&mut self) -> Option<(usize, i64)> {
         loop {
             let request = self.pending.get_mut(self.cursor)?;
             self.cursor += 1;
@@ -67,21 +67,21 @@ impl LeaseRequests {
         }
     }
 
-    pub(super) fn may_have_unsent(&self) -> bool {
+    pub(crate) fn may_have_unsent(&self) -> bool {
         self.cursor < self.pending.len()
     }
 
     /// Returns a sent request, to be taken again after `rewind`.
-    pub(super) fn put_back(&mut self, number: usize) {
+    pub(crate) fn put_back(&mut self, number: usize) {
         self.leave_batch(number, Stage::Unsent);
     }
 
-    pub(super) fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.cursor = 0;
     }
 
     /// Sets the result of a sent request.
-    pub(super) fn resolve(&mut self, number: usize, result: RenewalResult) {
+    pub(crate) fn resolve(&mut self, number: usize, result: RenewalResult) {
         self.leave_batch(number, Stage::Done(result));
     }
 

@@ -41,12 +41,12 @@ pub(crate) struct LeaseQueues {
 }
 
 impl LeaseQueues {
-    pub(super) fn of(&mut self, operation: LeaseOperation) -> &mut LeaseQueue {
+    pub(crate) fn of(&mut self, operation: LeaseOperation) -> &mut LeaseQueue {
         &mut self.queues[operation as usize]
     }
 
     /// Abandons the batches in flight once another member leads, since a frozen leader never responds.
-    pub(super) fn follow(&mut self, leader: u64) {
+    pub(crate) fn follow(&mut self, leader: u64) {
         if std::mem::replace(&mut self.leader, leader) != leader {
             for queue in &mut self.queues {
                 queue.in_flight.iter().for_each(|abandoned| abandoned.notify());
@@ -87,7 +87,7 @@ pub(crate) struct LeaseQueue {
 
 impl LeaseQueue {
     /// Gives a call that has unsent requests a turn.
-    pub(super) fn enqueue(&mut self, calls: &mut Calls, caller: Caller) {
+    pub(crate) fn enqueue(&mut self, calls: &mut Calls, caller: Caller) {
         if calls
             .get_mut(caller)
             .is_some_and(|state| !std::mem::replace(&mut state.leases.is_ready, true))
@@ -97,7 +97,7 @@ impl LeaseQueue {
     }
 
     /// Schedules a request to be sent again after a delay, which grows while nothing is answered.
-    pub(super) fn defer(&mut self, calls: &mut Calls, request: BatchedRequest, now: Duration) {
+    pub(crate) fn defer(&mut self, calls: &mut Calls, request: BatchedRequest, now: Duration) {
         let Some(state) = calls.get_mut(request.caller) else {
             return;
         };
@@ -111,12 +111,12 @@ impl LeaseQueue {
         }
     }
 
-    pub(super) fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.backoff = Duration::ZERO;
     }
 
     /// Forgets the calls that have ended, which would pile up while there is no leader.
-    pub(super) fn forget_ended(&mut self, calls: &Calls) {
+    pub(crate) fn forget_ended(&mut self, calls: &Calls) {
         self.ready.retain(|caller| calls.get(*caller).is_some());
     }
 
@@ -125,7 +125,7 @@ impl LeaseQueue {
     }
 
     /// When the passing of time alone may make a batch due.
-    pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
+    pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let start = (!self.ready.is_empty()).then(|| self.next_start());
         let retry = (!self.deferred.is_empty()).then_some(self.retry_at);
         start.into_iter().chain(retry).filter(|at| *at > now).min()
@@ -133,7 +133,7 @@ impl LeaseQueue {
 
     /// Takes the next batch, if one is due. `pipelines` is the limit of connections to a leader that handles each
     /// request separately: calls share a connection only if there are too few.
-    pub(super) fn start(
+    pub(crate) fn start(
         &mut self,
         calls: &mut Calls,
         operation: LeaseOperation,
@@ -190,7 +190,7 @@ impl LeaseQueue {
         })
     }
 
-    pub(super) fn finish(&mut self, batch: &Batch) {
+    pub(crate) fn finish(&mut self, batch: &Batch) {
         self.in_flight.retain(|other| !Rc::ptr_eq(other, &batch.abandoned));
     }
 }
