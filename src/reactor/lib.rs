@@ -15,7 +15,6 @@
 
 mod doorbell;
 mod eventfd;
-mod readers;
 mod ring;
 mod spsc;
 mod sync;

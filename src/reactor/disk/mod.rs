@@ -16,6 +16,7 @@ mod files;
 mod guarantees;
 mod inline_disk;
 mod pending;
+pub(super) mod readers;
 mod ring_disk;
 mod thread_disk;
 mod workers;

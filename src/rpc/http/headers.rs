@@ -3,8 +3,11 @@
 //! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`HeaderNameClass`).
 //! Pseudo-header fields are stored apart from the regular fields.
 
-use super::hpack::ENTRY_OVERHEAD;
 use crate::limits::HTTP_HEADER_LIST_BYTES;
+
+/// The size that each field adds to the length of its name and value, in a header list (RFC 9113 §6.5.2) and in
+/// HPACK's table (RFC 7541 §4.1).
+pub(super) const ENTRY_OVERHEAD: usize = 32;
 
 /// The role of a field name in HTTP/2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

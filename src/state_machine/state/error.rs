@@ -6,7 +6,7 @@
 use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
 use crate::state::prefix_quotas::{QuotaChangeError, QuotaExceeded};
-use crate::state::standby::StandbyError;
+use crate::state::standby::error::StandbyError;
 use ringd_proto::depth::DecodeError;
 
 /// Why a request failed. The same request on the same state fails the same way on every member.

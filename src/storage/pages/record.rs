@@ -25,7 +25,8 @@
 //! overflows.
 
 use super::codec::{take, take_u8, take_u32, take_u64};
-use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
+use super::compression::dictionaries::Dictionaries;
+use super::compression::lz4::{EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, PageAddress};
 use super::page_bytes::VerifiedPageBytes;

@@ -7,8 +7,8 @@
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::Doorbell;
+use crate::disk::readers::{CompletedFileRead, FileReaderThreadPool};
 use crate::limits::EPOLL_UNWANTED_REPORTS_MAX;
-use crate::readers::{CompletedFileRead, FileReaderThreadPool};
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;

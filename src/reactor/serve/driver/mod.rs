@@ -5,8 +5,8 @@ mod ring;
 
 use self::epoll::Epoll;
 use self::ring::Ring;
+use crate::disk::readers::FileReadRequest;
 use crate::limits::SERVE_RING_ENTRIES;
-use crate::readers::FileReadRequest;
 use crate::{Doorbell, start};
 use rustix::event::PollFlags;
 use std::io;

@@ -4,7 +4,8 @@
 //! they are first used and cost one byte from then on; all others go as literals. Nothing is ever evicted by an
 //! insertion, so an index is known from the order of insertion alone.
 
-use super::{ENTRY_OVERHEAD, STATIC_TABLE, write_integer};
+use super::{STATIC_TABLE, write_integer};
+use crate::http::headers::ENTRY_OVERHEAD;
 use crate::limits::HTTP_HEADER_TABLE_BYTES;
 
 /// A field to send; `name` in lower case.

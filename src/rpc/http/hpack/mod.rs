@@ -73,9 +73,6 @@ const STATIC_TABLE: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// The size that each table entry adds to the length of its name and value (RFC 7541 §4.1).
-pub(super) const ENTRY_OVERHEAD: usize = 32;
-
 /// Appends `value` as an integer with a prefix of `prefix` bits; `high` are the bits before the prefix.
 pub(crate) fn write_integer(out: &mut Vec<u8>, high: u8, prefix: u32, value: usize) {
     let limit = (1usize << prefix) - 1;

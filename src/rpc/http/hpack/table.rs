@@ -5,8 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::ENTRY_OVERHEAD;
-use crate::http::headers::HeaderNameClass;
+use crate::http::headers::{ENTRY_OVERHEAD, HeaderNameClass};
 
 /// The number of evicted bytes at the front of the buffer above which compaction is worthwhile.
 const COMPACT_BYTES: usize = 1_024;

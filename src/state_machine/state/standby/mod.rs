@@ -26,7 +26,7 @@
 
 mod check;
 pub(super) mod encoded;
-mod error;
+pub(super) mod error;
 mod fence;
 mod stored;
 

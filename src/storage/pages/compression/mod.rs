@@ -30,7 +30,7 @@
 //! delta entries (`state::delta`) use `lz4` too.
 
 mod class;
-mod dictionaries;
+pub(super) mod dictionaries;
 mod dictionary_scan;
 mod encoder;
 mod family;
@@ -47,7 +47,7 @@ mod writer;
 pub(super) use dictionaries::{Dictionaries, NO_DICTIONARY};
 pub use dictionary_scan::DictionaryScan;
 pub(super) use encoder::ValueCompressor;
-pub(super) use lz4::{EXPANSION_MAX, decompress};
+pub(super) use lz4::decompress;
 pub use policy::SamplingPolicy;
 pub use randomness::looks_random;
 pub(super) use retired::RetiredDictionaries;

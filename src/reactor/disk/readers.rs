@@ -4,8 +4,9 @@
 //! stay with the owner, where they can be cancelled. A dispatched read owns its buffer until it is reported, even if
 //! its caller is gone.
 
-use super::Doorbell;
-use super::disk::{OpenFile, read_at};
+use super::blocking::read as read_at;
+use super::files::OpenFile;
+use crate::Doorbell;
 use ringd_disk::buffer::AlignedBuffer;
 use std::collections::VecDeque;
 use std::io;
@@ -18,11 +19,11 @@ const READ_THREADS: usize = 8;
 const READS_PER_THREAD: usize = 2;
 
 /// A read at `offset + done` into `buffer[done..]`.
-pub(super) struct FileReadRequest {
-    pub(super) file: Arc<OpenFile>,
-    pub(super) offset: u64,
-    pub(super) buffer: AlignedBuffer,
-    pub(super) done: usize,
+pub(crate) struct FileReadRequest {
+    pub(crate) file: Arc<OpenFile>,
+    pub(crate) offset: u64,
+    pub(crate) buffer: AlignedBuffer,
+    pub(crate) done: usize,
 }
 
 impl FileReadRequest {
@@ -34,14 +35,14 @@ impl FileReadRequest {
 }
 
 /// A completed file read, and the key that identifies it.
-pub(super) struct CompletedFileRead {
-    pub(super) key: usize,
-    pub(super) read: FileReadRequest,
-    pub(super) result: io::Result<usize>,
+pub(crate) struct CompletedFileRead {
+    pub(crate) key: usize,
+    pub(crate) read: FileReadRequest,
+    pub(crate) result: io::Result<usize>,
 }
 
 /// The reader threads. A new one starts when all others are busy. They are detached, and exit after their last read.
-pub(super) struct FileReaderThreadPool {
+pub(crate) struct FileReaderThreadPool {
     owner: String,
     doorbell: Doorbell,
     threads: Vec<FileReaderThread>,
@@ -60,7 +61,7 @@ struct FileReaderThread {
 
 impl FileReaderThreadPool {
     /// Creates a pool without threads. `doorbell` wakes the thread named `owner` after every completed read.
-    pub(super) fn new(owner: &str, doorbell: &Doorbell) -> FileReaderThreadPool {
+    pub(crate) fn new(owner: &str, doorbell: &Doorbell) -> FileReaderThreadPool {
         let (report, reports) = mpsc::channel();
         FileReaderThreadPool {
             owner: owner.to_string(),
@@ -74,19 +75,19 @@ impl FileReaderThreadPool {
     }
 
     /// Queues a file read; its result is returned with `key`.
-    pub(super) fn begin(&mut self, key: usize, read: FileReadRequest) {
+    pub(crate) fn begin(&mut self, key: usize, read: FileReadRequest) {
         self.waiting.push_back((key, read));
         self.dispatch();
     }
 
     /// Cancels a read that has not been dispatched yet. Returns whether it was cancelled.
-    pub(super) fn cancel(&mut self, key: usize) -> bool {
+    pub(crate) fn cancel(&mut self, key: usize) -> bool {
         let position = self.waiting.iter().position(|(waiting, _)| *waiting == key);
         position.and_then(|position| self.waiting.remove(position)).is_some()
     }
 
     /// The next completed file read. Call after `Doorbell::about_to_sleep` and before sleeping.
-    pub(super) fn next_report(&mut self) -> Option<CompletedFileRead> {
+    pub(crate) fn next_report(&mut self) -> Option<CompletedFileRead> {
         if let Ok((number, report)) = self.reports.try_recv() {
             self.threads[number].queued -= 1;
             self.dispatch();
