@@ -1,8 +1,8 @@
 //! A package's files must not depend on each other in a cycle, or none of them could be read or changed alone.
 //!
-//! A file depends on the files whose items it names. A type's file also depends on every file with an `impl` of that
-//! type, because users of the type cannot tell them apart. Dependencies between a module and its descendants are
-//! ignored.
+//! A file depends on the files whose items it names, and on the `mod.rs` through whose re-export it names one. A type's
+//! file also depends on every file with an `impl` of that type, because users of the type cannot tell them apart. Only
+//! a file's dependencies on its own ancestors are ignored, so a cycle is also found if it passes through a `mod.rs`.
 
 use crate::sources::{RustSourceFile, assert_none};
 use crate::syntax::{ModuleSummary, PACKAGES, Path, crate_modules};
@@ -72,7 +72,10 @@ impl<'a> ModulePathResolver<'a> {
         let mut edges = vec![BTreeSet::new(); self.modules.len()];
         for (index, module) in self.modules.iter().enumerate() {
             let resolve = |path: &Path| self.resolve(module, path);
-            edges[index].extend(module.references.iter().filter_map(|(_, path)| resolve(path)));
+            for (_, path) in &module.references {
+                let named = self.absolute(module, path).and_then(|path| self.find(&path, 0));
+                edges[index].extend(named.into_iter().chain(resolve(path)));
+            }
             for (name, path) in module
                 .imports
                 .iter()
@@ -84,10 +87,7 @@ impl<'a> ModulePathResolver<'a> {
             }
         }
         for (module, targets) in self.modules.iter().zip(&mut edges) {
-            targets.retain(|target| {
-                let other = &self.modules[*target].path;
-                !other.starts_with(&module.path) && !module.path.starts_with(other)
-            });
+            targets.retain(|target| !module.path.starts_with(&self.modules[*target].path));
         }
         edges
     }
@@ -138,4 +138,23 @@ fn planted_cycles_are_found() {
     assert_eq!(through_impl, ["x/src/a/b.rs, x/src/a/c.rs"]);
     let test_only = "pub struct B; #[cfg(test)] mod tests { use crate::a::c::C; }";
     assert_none(cycles_between(test_only, "use super::B; pub struct C(B);"));
+}
+
+#[test]
+fn planted_cycle_through_a_mod_file_is_found() {
+    let cycles_with = |queue: &str| {
+        cycles(&crate_modules(
+            "x/src",
+            &[
+                RustSourceFile::new("x/src/a/mod.rs", "pub use id::Id; pub struct A(crate::b::B);"),
+                RustSourceFile::new("x/src/a/id.rs", "pub struct Id;"),
+                RustSourceFile::new("x/src/b/mod.rs", "pub struct B(queue::Queue);"),
+                RustSourceFile::new("x/src/b/queue.rs", queue),
+            ],
+        ))
+    };
+    let cycle = ["x/src/a/mod.rs, x/src/b/mod.rs, x/src/b/queue.rs"];
+    assert_eq!(cycles_with("pub struct Queue(crate::a::A);"), cycle);
+    assert_eq!(cycles_with("pub struct Queue(crate::a::Id);"), cycle);
+    assert_none(cycles_with("use super::B; pub struct Queue(crate::a::id::Id);"));
 }
