@@ -54,3 +54,36 @@ fn planted_problems_are_found() {
     let text = format!("// {} {}\n{}\n", MARKERS[0], SYNONYMS[0].0, "/".repeat(COLUMNS_MAX + 1));
     assert_eq!(problems(&RustSourceFile::new("a.rs", &text)).len(), 4);
 }
+
+/// The debug assertions that cite a safety rule, in their text or in the comment above, and do not say why they are too
+/// slow for a release.
+fn unshipped_assertions(source: &RustSourceFile) -> Vec<String> {
+    let lines: Vec<&str> = source.text.lines().map(str::trim).collect();
+    let mut problems = Vec::new();
+    for at in (0..lines.len()).filter(|at| lines[*at].contains("debug_assert")) {
+        let comments = lines[..at].iter().rev().take_while(|line| line.starts_with("//"));
+        let statement = lines[at..].split_inclusive(|line| line.ends_with(';')).next();
+        let text = lines[at - comments.count()..at + statement.map_or(0, <[_]>::len)].join(" ");
+        let is_numbered = |rest: &str| rest.trim_start_matches(['s', ' ', '/']).starts_with(char::is_numeric);
+        if text.split("rule").skip(1).any(is_numbered) && !text.contains("more than constant time: ") {
+            let advice = "use `assert`, or write `This takes more than constant time: <why>.` above it";
+            problems.push(format!("{}:{}: {advice}", source.path, at + 1));
+        }
+    }
+    problems
+}
+
+#[test]
+fn safety_assertions_ship() {
+    assert_none(rust_files(&["src", "proto"]).iter().flat_map(unshipped_assertions));
+}
+
+#[test]
+fn planted_debug_assertions_are_found() {
+    let found = |text: &str| unshipped_assertions(&RustSourceFile::new("a.rs", text)).len();
+    assert_eq!(found("debug_assert_eq!(\n a,\n b,\n \"rules 7 and 12\"\n);"), 1);
+    assert_eq!(found("// See safety rule 10.\ndebug_assert!(a);"), 1);
+    assert_eq!(found("debug_assert!(a);\nassert!(b, \"rule 10\");"), 0);
+    let explained = "// This takes more than constant time: it sorts.\ndebug_assert!(a, \"rule 10\");";
+    assert_eq!(found(explained), 0);
+}

@@ -70,7 +70,7 @@ impl ApplyBatchOutcomes {
         }
         let index = state.index().clone();
         let view = Arc::new(index.pin().view().clone());
-        debug_assert_eq!(
+        assert_eq!(
             view.applied_index,
             state.applied_index(),
             "safety rule 13: a reply needs a published view that contains its write"

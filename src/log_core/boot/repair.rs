@@ -235,7 +235,7 @@ fn replace_wal<D: Disk>(
     start: &wal::Snapshot,
 ) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
-    debug_assert!(
+    assert!(
         stored.can_be_spared,
         "safety rule 41: the others need a quorum without this member's log"
     );

@@ -32,7 +32,7 @@ impl CheckpointScheduler {
             position.index <= state.applied_index(),
             "rule 7: a checkpoint is ahead of apply"
         );
-        debug_assert_eq!(
+        assert_eq!(
             root.generation(),
             self.store.root().generation(),
             "rule 5: not the newest durable checkpoint"
@@ -75,12 +75,10 @@ impl CheckpointScheduler {
         let headroom = self.bounds.unstored_max.saturating_sub(window.bytes() as u64);
         let regrowth = self.unstored_bytes().min(headroom) as usize;
         let stored = self.store.root().fields().revision;
-        #[cfg(debug_assertions)]
-        let first_needed = window.view().first_main().max(stored + 1);
+        let first_needed = window.first_main().max(stored + 1);
         window.trim(stored, self.bounds.window_bytes, regrowth);
-        #[cfg(debug_assertions)]
         assert!(
-            window.view().first_main() <= first_needed,
+            window.first_main() <= first_needed,
             "rule 12: the event window dropped unstored records"
         );
     }

@@ -60,14 +60,14 @@ impl CheckpointScheduler {
         let ticket = replica.save_commit();
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         let mut changes = state.take_changes();
-        debug_assert!(
+        assert!(
             changes.applied_index <= replica.node_ref().commit_index(),
             "rule 5: the saved commit index does not cover the cut"
         );
         // Keep only uncheckpointed events, so that the memory of older events can be reused during the checkpoint.
         changes.window = changes.window.since(self.store.root().fields().revision + 1);
         if let Phase::Aborted(mut earlier) | Phase::ReclaimDue(mut earlier) = std::mem::take(&mut self.phase) {
-            debug_assert!(
+            assert!(
                 earlier.applied_index <= changes.applied_index,
                 "rule 7: a retry went back"
             );
@@ -147,7 +147,7 @@ impl CheckpointScheduler {
             changes.applied_index >= stored.applied_index,
             "rule 7: a checkpoint went back"
         );
-        debug_assert!(
+        assert!(
             changes.revision >= stored.revision,
             "rule 7: the stored revision would go back"
         );

@@ -256,7 +256,7 @@ impl Replica {
         let entries = batch.entries.into_iter().map(to_wal);
         let state = self.lazy_state.take().map(|state| wal_state(&state));
         let ticket = self.wal.append(entries, state.as_ref());
-        debug_assert!(
+        assert!(
             self.waiting.back().is_none_or(|(last, _)| *last <= ticket),
             "rule 17: batches would be reported out of order"
         );

@@ -108,9 +108,9 @@ impl LogStorage {
     /// Records the hard state raft-rs asked to persist.
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
         let old = &self.hard_state;
-        debug_assert!(hard_state.term >= old.term, "rule 40: the term went back");
-        debug_assert!(hard_state.commit >= old.commit, "rule 5: the commit index went back");
-        debug_assert!(
+        assert!(hard_state.term >= old.term, "rule 40: the term went back");
+        assert!(hard_state.commit >= old.commit, "rule 5: the commit index went back");
+        assert!(
             hard_state.term > old.term || old.vote == 0 || hard_state.vote == old.vote,
             "rule 40: a second vote in one term"
         );
@@ -129,7 +129,7 @@ impl LogStorage {
 
     /// Records that a durable checkpoint holds everything up to `position`, with this membership.
     pub(super) fn set_snapshot(&mut self, position: EntryIndexAndTerm, conf_state: ConfState) {
-        debug_assert!(
+        assert!(
             self.snapshot.as_ref().is_none_or(|old| old.index <= position.index),
             "rule 7: a checkpoint went back"
         );

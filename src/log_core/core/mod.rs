@@ -139,7 +139,7 @@ impl LogCore {
         let checkpointing =
             states.allows(Operation::Checkpoint) && storage.checkpoint(cx, health, disk, background, now)?;
         let compacting = states.allows(Operation::Compact) && storage.compact_some(cx, health, disk, background, now);
-        debug_assert!(
+        assert!(
             self.cx.views.index() <= self.cx.state.applied_index()
                 && self.cx.state.applied_index() <= self.cx.replica.node_ref().commit_index(),
             "safety rule 17: a view may show only applied entries, and apply only committed ones"

@@ -41,6 +41,7 @@ impl ApplyBacklog {
             bytes += entry.data.len();
             self.scanned += 1;
         }
+        // This takes more than constant time: it visits every changed lease.
         debug_assert!(
             self.changed.values().all(|index| *index <= self.scanned),
             "only scanned entries are known to grant or revoke a lease (safety rule 20)"

@@ -53,11 +53,11 @@ impl Leases {
         }
         self.revocations_due = now;
         for id in state.expired_leases(led_until, LEASE_REVOKES_PER_ITERATION) {
-            debug_assert!(
+            assert!(
                 !self.hold.is_active(),
                 "no lease expires during a hold (safety rule 67)"
             );
-            debug_assert!(
+            assert!(
                 has_expired(state, id, led_until),
                 "a lease expires only at a time for which a quorum has confirmed the leader (safety rule 20)"
             );

@@ -92,7 +92,7 @@ impl ExpiryHold {
                 lost = length;
             }
         }
-        debug_assert!(
+        assert!(
             !self.is_active
                 || self
                     .since

@@ -24,7 +24,7 @@ pub(crate) fn follow_leadership(
     } else if has_changed {
         lessor.demote();
     }
-    debug_assert!(
+    assert!(
         is_established || !lessor.is_primary(),
         "only an established leader keeps expiries (safety rule 20)"
     );

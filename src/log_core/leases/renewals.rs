@@ -106,7 +106,7 @@ impl Leases {
             }
             match state.lessor_mut().renew(id, now) {
                 LeaseRenewalResult::Renewed { ttl_s } => {
-                    debug_assert!(state.lessor().is_primary(), "only the leader renews (safety rule 20)");
+                    assert!(state.lessor().is_primary(), "only the leader renews (safety rule 20)");
                     counters.leases_renewed += 1;
                     let renewer = state.lessor_mut().delegate(id);
                     LeaseAnswer::Renewed { ttl_s, renewer }

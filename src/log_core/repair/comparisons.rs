@@ -99,7 +99,7 @@ impl Repairer {
 
     /// Pauses apply before the delta entry `index`, which does not fit this member's base.
     pub(crate) fn dispute_entry(&mut self, cx: &mut LogContext, index: u64, query: VersionQuery) {
-        debug_assert!(
+        assert!(
             self.disputed.is_none(),
             "safety rule 45: apply went past a disputed delta entry"
         );

@@ -84,7 +84,7 @@ impl Repair {
             Waiting { .. } => matches!(next, Waiting { .. } | Fetching),
             Fetching | Silent { .. } => matches!(next, Waiting { .. } | Silent { .. }),
         };
-        debug_assert!(
+        assert!(
             is_legal,
             "safety rule 39: a repair went from {:?} to {next:?}",
             self.phase

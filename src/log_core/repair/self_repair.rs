@@ -237,7 +237,7 @@ impl SelfRepair {
             RepairPhase::Waiting { .. } if may_fetch => {
                 repair.enter(RepairPhase::Fetching);
                 let index_min = repair.index_min;
-                debug_assert!(
+                assert!(
                     index_min > facts.applied_index || is_injected!(TakesOlderSnapshot),
                     "safety rule 39: the snapshot must be newer than every state that this process has served"
                 );
@@ -288,7 +288,7 @@ impl SelfRepair {
     fn retry(&mut self, reason: &str, is_hopeless: bool, now: Duration) -> Option<RepairAction> {
         tracing::warn!(error = reason, "failed to repair this member from a peer");
         let repair = (self.running).take_if(|repair| !repair.retry(is_hopeless, self.election_timeout, now))?;
-        debug_assert!(
+        assert!(
             repair.lost_voters.is_none(),
             "safety rule 39: a member must not serve its empty state"
         );
@@ -343,7 +343,7 @@ impl SelfRepair {
             repair.enter(RepairPhase::Silent { leader_heard_at: now });
         }
         if is_later {
-            debug_assert!(
+            assert!(
                 is_silent,
                 "safety rule 39: only a member that the others have done without is emptied"
             );

@@ -230,6 +230,7 @@ impl Proposals {
         if self.queued.is_empty() {
             return;
         }
+        // This takes more than constant time: it visits every queued proposal.
         debug_assert!(
             (self.queued.iter()).all(|proposal| proposal.waiter.is_none() || self.is_wanted(proposal, now)),
             "safety rule 54: a proposal whose client has given up must not reach raft"
@@ -314,6 +315,7 @@ impl Proposals {
         let Some(based_on) = proposals.iter().map(|proposal| proposal.based_on).min() else {
             return;
         };
+        // This takes more than constant time: it visits every proposal.
         debug_assert!(
             (proposals.iter()).all(|proposal| proposal.based_on.is_some() == based_on.is_some()),
             "safety rule 59: a conditional proposal must not be forwarded without its condition"
@@ -380,7 +382,7 @@ impl Proposals {
 
     fn send_bound(&self, entries: Vec<Entry>, based_on: Option<NonZeroU64>, node: &mut Node) {
         if !entries.is_empty() {
-            debug_assert!(
+            assert!(
                 node.leader() != 0 && !node.is_leader(),
                 "safety rule 33: a bound proposal goes only from a follower to the leader of its term"
             );
@@ -466,7 +468,7 @@ impl Proposals {
 
     /// Submits a membership change to raft in a message of its own.
     pub(crate) fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
-        debug_assert!(
+        assert!(
             !node.has_pending_conf_change(),
             "safety rule 16: a leader proposes one membership change at a time"
         );

@@ -147,7 +147,7 @@ impl ReadIndexRounds {
         for read_index in node.take_read_indexes() {
             let sent_at = self.confirm(&read_index, now);
             if let Some(sent_at) = sent_at.filter(|_| is_leader && !has_changed) {
-                debug_assert!(
+                assert!(
                     term >= self.confirmed_term,
                     "safety rule 20: the confirmed term went back"
                 );
@@ -197,7 +197,7 @@ impl ReadIndexRounds {
     }
 
     fn start_round(&mut self, node: &mut Node, now: Duration) {
-        debug_assert!(
+        assert!(
             node.leader() != 0,
             "safety rule 15: raft drops a round while it knows no leader"
         );
@@ -207,7 +207,7 @@ impl ReadIndexRounds {
             self.rounds[0].waiting.splice(..0, oldest.waiting);
         }
         let context = self.context();
-        debug_assert!(
+        assert!(
             self.rounds.iter().all(|round| round.context != context),
             "safety rule 58: every round needs a context of its own"
         );

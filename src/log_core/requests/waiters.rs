@@ -145,7 +145,7 @@ impl ProposalWaiters {
     /// Records that the forwarded request `id` is bound to its term.
     pub(super) fn bind(&mut self, id: u64, bound: BoundProposal) {
         let forwarded = self.forwarded.get_mut(&id).expect("the request was forwarded");
-        debug_assert!(
+        assert!(
             forwarded.bound.is_none(),
             "safety rule 33: a proposal is bound to one term at a time"
         );

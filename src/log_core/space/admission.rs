@@ -132,7 +132,7 @@ impl StorageSpaceTracker {
 
     /// Notes that apply begins an entry which costs at most `quota_bytes`.
     pub(crate) fn begin_write(&mut self, request: &InternalRaftRequest, quota_bytes: usize, state: &State) {
-        debug_assert!(self.applying.is_none(), "rule 55: the previous write was not checked");
+        assert!(self.applying.is_none(), "rule 55: the previous write was not checked");
         let was_index_full = if state.standby().has_source() {
             self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state) && !state.is_shrinking_batch(request)
         } else {

@@ -70,7 +70,7 @@ impl StorageSpaceTracker {
         } else {
             self.scopes.index
         };
-        debug_assert_eq!(scope, LimitScope::Cluster, "rule 69: a quorum has more room");
+        assert_eq!(scope, LimitScope::Cluster, "rule 69: a quorum has more room");
         if lacks == SpaceShortage::Quota && self.is_reclaiming_space(state, checkpoints) {
             return WriteSpaceVerdict::Refused;
         }

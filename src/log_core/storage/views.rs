@@ -47,7 +47,7 @@ impl ViewPublisher {
     pub(crate) fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
         let (index, revision) = (state.applied_index(), state.readable().revision);
         debug_assert!(index >= self.index && revision >= self.revision, "a view went back");
-        debug_assert!(
+        assert!(
             root.fields().applied_index <= index,
             "rule 12: the view's pages are ahead of its index"
         );

@@ -50,7 +50,7 @@ pub(super) fn run(assembly: &Assembly, boot: &BootOptions, has_old_data: bool) -
         let step = status.known_peers().plan_joining(&own, status.now());
         match added_by_static_peer(assembly).map_or(step, JoiningStep::Start) {
             JoiningStep::Bootstrap(voters) => {
-                debug_assert!(
+                assert!(
                     voters.first().is_some_and(|first| first.id == own.id),
                     "rules 60 and 61: only the first listed member bootstraps, under the ID on its volume"
                 );

@@ -293,7 +293,7 @@ impl State {
 
     /// Asserts that the index and the event window end at the same record. After startup the window is empty.
     fn assert_index_matches_window(&self) {
-        debug_assert!(
+        assert!(
             [Revision::ZERO, self.keys().last_revision()].contains(&self.window.last()),
             "rules 7 and 12: every record of the index is in the event window or the page file"
         );

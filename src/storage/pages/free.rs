@@ -305,8 +305,8 @@ impl FreeSpace {
     }
 
     fn take_at(&mut self, journal: &mut PageAllocationUndoLog, start: u32, length: u32) {
-        debug_assert!(start >= FIRST_DATA_PAGE, "rule 6: a meta page is never allocated");
-        debug_assert!(
+        assert!(start >= FIRST_DATA_PAGE, "rule 6: a meta page is never allocated");
+        assert!(
             start + length <= self.file_pages,
             "rule 8: only `grow` extends the file"
         );
@@ -362,7 +362,7 @@ impl FreeSpace {
         }
         let start = self.file_pages;
         self.file_pages += pages;
-        debug_assert!(self.file_pages <= self.limit, "rule 8: the file stays within its limit");
+        assert!(self.file_pages <= self.limit, "rule 8: the file stays within its limit");
         journal.unbacked.insert(start, pages);
         journal.taken.push((start, pages));
         Ok(start)
@@ -412,6 +412,7 @@ impl FreeSpace {
     /// `budget` page ranges from `cursor`, and returns true when the pass is complete. `older` is the commit number of
     /// the older meta page; `live` has the numbers of all commits that readers hold, except the newest.
     pub(super) fn reclaim(&mut self, cursor: &mut PageReclaimCursor, older: u64, live: &[u64], budget: usize) -> bool {
+        // This takes more than constant time: it visits every pending commit.
         debug_assert!(
             self.pending.is_sorted_by_key(|batch| batch.generation),
             "rule 6: freed pages wait in the order of their commits"

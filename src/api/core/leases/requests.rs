@@ -88,7 +88,7 @@ impl LeaseRequests {
     fn leave_batch(&mut self, number: usize, next: Stage) {
         let request = &mut self.pending[number - self.responded];
         // A result must come from the one batch that has carried the request since its arrival (safety rule 20).
-        debug_assert!(matches!(request.stage, Stage::Sent), "{request:?} is in no batch");
+        assert!(matches!(request.stage, Stage::Sent), "{request:?} is in no batch");
         request.stage = next;
     }
 

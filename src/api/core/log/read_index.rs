@@ -61,7 +61,7 @@ impl ReadIndexQueue {
     /// Ends a round and returns its reads. `confirmed_at` is `None` if it has failed.
     pub(super) fn finish_round(&mut self, round: ReadRound, confirmed_at: Option<Duration>) -> Vec<PendingRead> {
         // Only a round that this queue has started after its reads arrived may serve them (safety rule 15).
-        debug_assert!(self.rounds_in_flight > 0 && self.reads_in_flight >= round.reads.len());
+        assert!(self.rounds_in_flight > 0 && self.reads_in_flight >= round.reads.len());
         if let Some(now) = confirmed_at {
             self.pacer.confirmed(round.started_at, now);
         }

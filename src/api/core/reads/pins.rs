@@ -56,13 +56,11 @@ impl ReadPins {
     /// Releases one pin that protects revision `at_main` from compaction.
     pub(crate) fn unpin(&mut self, at_main: i64) {
         // A second release of one pin could take that of another read (safety rule 10).
-        debug_assert!(self.counts.contains_key(&at_main), "revision {at_main} is not pinned");
-        if let Some(count) = self.counts.get_mut(&at_main) {
-            *count -= 1;
-            self.metrics.long_reads.subtract(1);
-            if *count == 0 {
-                self.counts.remove(&at_main);
-            }
+        let count = self.counts.get_mut(&at_main).expect("the revision is pinned");
+        *count -= 1;
+        self.metrics.long_reads.subtract(1);
+        if *count == 0 {
+            self.counts.remove(&at_main);
         }
         self.publish();
     }

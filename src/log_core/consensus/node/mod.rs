@@ -540,7 +540,7 @@ impl Node {
         let Some(last) = committed.last().map(|last| last.index) else {
             return;
         };
-        debug_assert!(
+        assert!(
             last <= self.commit_index().min(self.persisted_index()),
             "rule 17: entry {last} is not both committed and durable"
         );
@@ -606,7 +606,7 @@ impl Node {
     /// Reports that the state machine has applied everything up to `index`.
     pub(crate) fn applied(&mut self, index: u64) {
         debug_assert!(index >= self.applied, "the applied index went back to {index}");
-        debug_assert!(
+        assert!(
             index <= self.commit_index(),
             "rule 17: applied entry {index} is not committed"
         );
@@ -633,7 +633,7 @@ impl Node {
         conf_state: ConfState,
         retained: RetainedEntries,
     ) {
-        debug_assert!(
+        assert!(
             position.index <= self.commit_index(),
             "rule 5: checkpointed {position:?} is not committed"
         );

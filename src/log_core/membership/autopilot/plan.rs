@@ -325,7 +325,7 @@ impl MembershipChangePlanner<'_> {
         self.observations.silent_for(id, self.now)
     }
 
-    /// Checks an action that is about to be carried out against the safety rules, in debug builds.
+    /// Checks an action that is about to be carried out against the safety rules.
     pub(super) fn assert_safe(&self, action: AutopilotAction) {
         use AutopilotAction::{AddApplicant, RemoveFormerSelf, RemoveVoter};
         if matches!(action, AddApplicant { .. } | RemoveFormerSelf { .. }) {
@@ -333,19 +333,19 @@ impl MembershipChangePlanner<'_> {
         }
         let subject = action.subject();
         let role = self.members.get(subject).map(|member| self.profiles.role(member));
-        debug_assert!(
+        assert!(
             self.observations.caught_up_since(subject).is_some(),
             "safety rule 27: {action:?} relies on a member that has not caught up"
         );
-        debug_assert!(
+        assert!(
             role != Some(MemberRole::ReadOnly) || is_injected!(IgnoresRole),
             "safety rule 27: {action:?} relies on a read-only replica"
         );
-        debug_assert!(
+        assert!(
             !matches!(action, RemoveVoter { .. }) || self.vacancy().is_none(),
             "safety rule 28: {action:?} begins before the previous replacement has ended"
         );
-        debug_assert!(
+        assert!(
             !self.is_unfit(subject),
             "safety rule 29: {action:?} relies on an unfit member"
         );

@@ -77,7 +77,7 @@ impl Membership {
         let Some(action) = self.autopilot.poll(node, &cx.state, may_act, reads, now) else {
             return;
         };
-        debug_assert!(
+        assert!(
             may_act && !node.has_pending_conf_change() && node.transferee().is_none(),
             "safety rule 27: only an established leader acts on its own, and only while no other change is pending"
         );

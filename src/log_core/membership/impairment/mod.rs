@@ -168,7 +168,7 @@ impl ImpairmentTracker {
             Impairment::Stalled | Impairment::Stuck => facts.has_healthy_quorum(since, |_, _| true),
         };
         let cause = facts.cause.or(self.cause.filter(is_recovering)).filter(is_dispensable);
-        debug_assert!(
+        assert!(
             cause.is_none() || facts.has_healthy_quorum(since, |_, _| true),
             "safety rule 69: a member leaves service only while a quorum of the others is healthy"
         );

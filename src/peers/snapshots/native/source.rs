@@ -63,7 +63,7 @@ impl SnapshotPins {
         request: FetchRequest,
     ) -> io::Result<(PageStreamHead, PageStreamSender)> {
         let StoredCheckpoint { root, format } = checkpoint.stored.clone();
-        debug_assert!(
+        assert!(
             root.fields().applied_index >= request.index_min,
             "rule 38: a native snapshot contains the requested entry"
         );

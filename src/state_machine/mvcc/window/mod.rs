@@ -380,7 +380,7 @@ impl EventWindow {
     ) {
         assert!(revision > self.last, "{revision:?} does not follow {:?}", self.last);
         debug_assert_eq!(fields.mod_revision, revision.main);
-        debug_assert!(previous < Some(revision), "rule 14: a `prev_kv` precedes its event");
+        assert!(previous < Some(revision), "rule 14: a `prev_kv` precedes its event");
         let length = fields.encoded_length();
         let mut staged_bytes = self.newest.as_ref().map_or(0, |block| block.staged_bytes(fields));
         if !(self.newest.as_ref()).is_some_and(|block| block.fits(length - staged_bytes)) {
@@ -483,6 +483,11 @@ impl EventWindow {
             last: self.last,
             first_main: self.first_main,
         }
+    }
+
+    /// As [`EventWindowSnapshot::first_main`].
+    pub fn first_main(&self) -> i64 {
+        self.first_main
     }
 
     /// The revision of the newest record; `ZERO` if none was appended yet.

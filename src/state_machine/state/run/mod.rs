@@ -157,7 +157,7 @@ impl State {
         };
         self.spent_work += granted - budget;
         if let Some(result) = &response {
-            debug_assert!(
+            assert!(
                 result.is_ok() || writing.changes == 0,
                 "rule 13: a refused entry has written nothing"
             );

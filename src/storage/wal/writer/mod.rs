@@ -598,16 +598,17 @@ impl Writer {
             matches!(self.current, WalWriterIoState::Idle),
             "rule 2: a batch starts only after the previous one is durable"
         );
-        debug_assert_eq!(
+        assert_eq!(
             active.tail.len() as u64,
             active.offset % ALIGNMENT as u64,
             "rule 3: a batch repeats the existing bytes of its first block"
         );
-        debug_assert_eq!(
+        assert_eq!(
             self.segments.back(),
             Some(&active.name),
             "rule 4: a segment has its durable name before its first batch"
         );
+        // This takes more than constant time: it visits every record of the batch.
         debug_assert!(
             active.allows_deltas || !self.queue.iter().take(count).any(|item| item.payload.is_delta_entry()),
             "rule 48: a version record precedes the first delta entry"
@@ -736,7 +737,7 @@ impl Writer {
             }
             WalWriterIoState::Recycling { mut job, .. } => {
                 self.current = if job.completed(result?) {
-                    debug_assert_eq!(self.segments.len(), 1, "rule 44: a recycled segment is the only one");
+                    assert_eq!(self.segments.len(), 1, "rule 44: a recycled segment is the only one");
                     self.active = job.finish();
                     // No byte of a corrupt segment is left.
                     self.retirement = None;

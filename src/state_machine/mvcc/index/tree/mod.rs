@@ -437,7 +437,7 @@ impl KeyIndexTree {
         // SAFETY: the entry is not retired yet.
         unsafe { self.kept_tombstones.count(entry, false) };
         let replacement = if obsolete == revisions.len() {
-            debug_assert!(revisions.newest().is_none(), "rule 10: pruning removes no live key");
+            assert!(revisions.newest().is_none(), "rule 10: pruning removes no live key");
             self.remove(key);
             None
         } else {
@@ -447,6 +447,7 @@ impl KeyIndexTree {
             // Readers of older roots may still need the removed revisions, so they keep the old entry.
             // SAFETY: the list is in the tree, and `obsolete` is below its length.
             let kept = unsafe { list.suffix(obsolete, spare) };
+            // This takes more than constant time: it searches the key's revisions twice.
             debug_assert_eq!(
                 // SAFETY: the list is new.
                 unsafe { kept.revisions() }.meta_at(compact_main),

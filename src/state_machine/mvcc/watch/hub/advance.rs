@@ -466,7 +466,7 @@ impl WatchHub {
                 continue;
             }
             let watch = &mut self.watches[send.watch as usize];
-            debug_assert!(send.first >= watch.next, "rule 12: a watch gets each event once");
+            assert!(send.first >= watch.next, "rule 12: a watch gets each event once");
             debug_assert!(send.last <= send.revision, "a header is not below its events");
             watch.next = send.last + 1;
             watch.quiet = false;

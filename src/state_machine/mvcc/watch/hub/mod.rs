@@ -562,7 +562,7 @@ impl WatchHub {
             revision,
             ..WatchResponsePrefix::default()
         };
-        debug_assert!(
+        assert!(
             revision <= self.synced_revision(),
             "rule 32: progress follows the events up to its revision"
         );
