@@ -13,7 +13,7 @@ macro_rules! methods {
     ($then:ident) => {
         $then! {
             Range = "etcdserverpb.KV" "Range" keys with_hints kv::range;
-            RangeStream = "etcdserverpb.KV" "RangeStream" keys direct long_range::range_stream;
+            RangeStream = "etcdserverpb.KV" "RangeStream" keys direct range_stream::range_stream;
             Put = "etcdserverpb.KV" "Put" keys direct kv::put;
             DeleteRange = "etcdserverpb.KV" "DeleteRange" keys direct kv::delete_range;
             Txn = "etcdserverpb.KV" "Txn" keys direct kv::txn;

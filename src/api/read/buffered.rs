@@ -1,18 +1,17 @@
-//! Small responses to read-only transactions, and to writes that return records.
+//! Encodes small responses whole: those to ranges, to read-only transactions, and to writes that return records.
 //!
-//! They are encoded whole, in the same loop iteration or after a few pages have been loaded. A response that is larger,
-//! or has no memory to be buffered in, is `streamed` by a long task.
+//! Transactions and writes also run their `plan` here. They start again after each page load, unlike a `range`.
 
 use crate::core::{
     CallParts, Caller, KeyReadingRequest, RaftWaitProgress, ReadPath, TaskExit, TaskPriority, WriteRequest,
 };
 use crate::encode::{self, TxnRangeResolver, encode};
 use crate::error;
-use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS, TXN_INLINE_SCANS};
+use crate::limits::{API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS, TXN_INLINE_SCANS};
 use crate::read::long_txn;
 use crate::read::memory::ReadMemoryReservation;
-use crate::read::records::{PageCacheLookupResult, PageReader, Records};
-use crate::read::short_range::{finish_cached, is_small_page};
+use crate::read::plan::{MissingPage, Obstacle, Plan, plan};
+use crate::read::records::{PageReader, Records};
 use crate::read::sorted::SortMemory;
 use crate::read::streamed::{StreamedResponse, failure_after_apply};
 use bytes::Bytes;
@@ -26,9 +25,8 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::compare::{TxnRangeCompareEvaluator, needs_values};
 use ringd_state_machine::state::outcome::{ApplyResponse, RangeOutcome, TxnOperationOutcome, TxnOutcome};
-use ringd_state_machine::state::plan;
+use ringd_state_machine::state::plan::{decide_compared, needed_by_txn};
 use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, ReadableRevisions};
-use ringd_storage::pages::{PageAddress, RecordId};
 
 /// Why the response to a write cannot be encoded right away.
 pub(crate) enum EncodeFailure {
@@ -36,6 +34,45 @@ pub(crate) enum EncodeFailure {
     MissingRecords(Vec<Revision>),
     /// The response is too large to be buffered.
     TooLarge,
+}
+
+/// Encodes the response to a range whose key-values have been found.
+pub(super) fn encode_range(
+    run: &RangeEvaluator,
+    keys: &PinnedIndex<'_, View>,
+    view: &View,
+    pages: &PageReader,
+    identity: encode::Identity,
+) -> Result<Vec<u8>, Obstacle> {
+    let mut records = Records::resident(view);
+    let rows = finish_cached(keys, &mut records, pages, |runs| runs.finish(run.clone()))?;
+    if encode::rows_length(&rows, &records) > API_PART_BYTES {
+        return Err(Obstacle::TooLarge);
+    }
+    let header = identity.header(rows.revision, view.term);
+    encode::range_response(&header, &rows, &records).ok_or(Obstacle::TooLarge)
+}
+
+/// Runs `finish`, and retries with the records that it lacks taken from the page cache. Fails if they are not cached.
+fn finish_cached<T>(
+    keys: &PinnedIndex<'_, View>,
+    records: &mut Records<'_>,
+    pages: &PageReader,
+    finish: impl Fn(&mut TxnRangeResolver<'_, PinnedIndex<'_, View>>) -> T,
+) -> Result<T, Obstacle> {
+    loop {
+        let mut runs = TxnRangeResolver {
+            keys,
+            records,
+            missing: Vec::new(),
+        };
+        let finished = finish(&mut runs);
+        let missing = runs.missing;
+        if missing.is_empty() {
+            return Ok(finished);
+        }
+        records.take_cached(pages, &missing, API_PART_BYTES)?;
+    }
 }
 
 pub(crate) fn read_txn(
@@ -62,45 +99,32 @@ fn serve_read_txn(
     request: TxnRequest,
     loads: usize,
 ) -> Result<(), Status> {
-    let index = parts.reads.index.clone();
-    let pinned = index.pin();
-    let view = pinned.view();
-    let readable = parts.auth(caller).readable(view, KeyReadingRequest::Txn(&request))?;
-    match read_small_txn(
-        &request,
-        readable,
-        &pinned,
-        &parts.reads.pages,
-        parts.env.identity(),
-        net,
-    )? {
-        Ok(bytes) if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) => {
-            return parts.respond_bytes(net, caller, &bytes);
+    let identity = parts.env.identity();
+    let (header, readable, pin) = loop {
+        let index = parts.reads.index.clone();
+        let pinned = index.pin();
+        let view = pinned.view();
+        let readable = parts.auth(caller).readable(view, KeyReadingRequest::Txn(&request))?;
+        let attempt = read_small_txn(&request, readable, &pinned, &parts.reads.pages, identity, net)?;
+        match plan(attempt, loads, |length| caller.has_memory(net, length)) {
+            Plan::Reply(bytes) => {
+                parts.reply(net, caller, bytes.len(), |out| out.extend_from_slice(&bytes));
+                return Ok(());
+            }
+            Plan::Load(page) if parts.reads.store.owns(view) => {
+                let retry = move |parts: &mut CallParts<'_>, net: &mut Net, _: &View| {
+                    let result = serve_read_txn(parts, net, caller, request, loads - 1);
+                    parts.fail_if(net, caller, result);
+                };
+                after_load(parts, caller, view, page, std::convert::identity, retry);
+                return Ok(());
+            }
+            Plan::Load(_) | Plan::Scan | Plan::Stream => {}
         }
-        Err(PageCacheLookupResult::Miss(address, id))
-            if loads > 0 && is_small_page(&address) && parts.reads.store.owns(view) =>
-        {
-            after_load(
-                parts,
-                caller,
-                view,
-                (address, id),
-                std::convert::identity,
-                move |parts, net, _| {
-                    if let Err(status) = serve_read_txn(parts, net, caller, request, loads - 1) {
-                        parts.fail(net, caller, &status);
-                    }
-                },
-            );
-            return Ok(());
+        if let Some(pin) = parts.reads.pin_read(view, lowest_revision(&request, view)) {
+            break (identity.header_of(view), readable, pin);
         }
-        _ => {}
-    }
-    let Some(pin) = parts.reads.pin_read(view, lowest_revision(&request, view)) else {
-        return serve_read_txn(parts, net, caller, request, loads);
     };
-    let header = parts.env.identity().header_of(view);
-    drop(pinned);
     parts.spawn_read(caller, pin, TaskPriority::Long, move |task| async move {
         long_txn::send(&task, &header, readable, request).await
     });
@@ -112,7 +136,7 @@ fn after_load(
     parts: &mut CallParts<'_>,
     caller: Caller,
     view: &View,
-    (address, id): (PageAddress, RecordId),
+    MissingPage { address, id }: MissingPage,
     failure: fn(TaskExit) -> TaskExit,
     resume: impl FnOnce(&mut CallParts<'_>, &mut Net, &View) + 'static,
 ) {
@@ -162,25 +186,20 @@ fn respond_to_write_within(
         // The response's records were in a store that a raft snapshot has since replaced.
         return parts.fail(net, caller, &error::timed_out());
     }
-    let encoded = encode_small_write(parts.reads, parts.env.identity(), &write, view);
-    if let Ok(bytes) = &encoded
-        && bytes.len() <= API_PART_BYTES
-        && caller.has_memory(net, bytes.len())
-    {
+    let attempt = encode_small_write(parts.reads, parts.env.identity(), &write, view);
+    let next = plan(attempt, loads, |length| caller.has_memory(net, length));
+    if let Plan::Reply(bytes) = &next {
         return parts.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
     }
     if parts.env.handle().is_none() {
         // The response needs an async task, and none starts during shutdown.
         return parts.fail(net, caller, &error::timed_out());
     }
-    if let Err(PageCacheLookupResult::Miss(address, id)) = encoded
-        && loads > 0
-        && is_small_page(&address)
-    {
+    if let Plan::Load(page) = next {
         let retry = move |parts: &mut CallParts<'_>, net: &mut Net, view: &View| {
             respond_to_write_within(parts, net, caller, write, view, hold, loads - 1);
         };
-        return after_load(parts, caller, view, (address, id), failure_after_apply, retry);
+        return after_load(parts, caller, view, page, failure_after_apply, retry);
     }
     // Pin the revision before dropping `hold`, which keeps compaction off these records (`docs/internals/safety.md`,
     // rule 13).
@@ -197,14 +216,13 @@ fn respond_to_write_within(
     });
 }
 
-/// Encodes the response to a write, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it is too
-/// large.
+/// Encodes the response to a write, if it is small and its records are in memory.
 fn encode_small_write(
     reads: &ReadPath,
     identity: encode::Identity,
     write: &AppliedWrite,
     view: &View,
-) -> Result<Bytes, PageCacheLookupResult> {
+) -> Result<Bytes, Obstacle> {
     let pinned = reads.index.pin();
     let is_short = match (&write.answer, &write.payload) {
         (ApplyResponse::Delete(delete), _) => delete.previous.len() <= API_SLICE_ROWS,
@@ -214,20 +232,18 @@ fn encode_small_write(
         _ => true,
     };
     if !is_short {
-        return Err(PageCacheLookupResult::SlowPath);
+        return Err(Obstacle::TooLarge);
     }
     let mut records = Records::resident(view);
     let encode = |records: &Records<'_>| encode_write(&pinned, write, identity, view, records);
     let missing = match encode(&records) {
         Ok(bytes) => return Ok(bytes),
-        Err(EncodeFailure::TooLarge) => return Err(PageCacheLookupResult::SlowPath),
+        Err(EncodeFailure::TooLarge) => return Err(Obstacle::TooLarge),
         Err(EncodeFailure::MissingRecords(missing)) => missing,
     };
-    match records.take_cached(&reads.pages, &missing, API_PART_BYTES) {
-        PageCacheLookupResult::Hit => encode(&records).map_err(|_| PageCacheLookupResult::SlowPath),
-        miss @ PageCacheLookupResult::Miss(..) if missing.len() <= API_DIRECT_ROWS => Err(miss),
-        _ => Err(PageCacheLookupResult::SlowPath),
-    }
+    let cached = records.take_cached(&reads.pages, &missing, API_PART_BYTES);
+    cached.map_err(|obstacle| obstacle.among(missing.len()))?;
+    encode(&records).map_err(|_| Obstacle::TooLarge)
 }
 
 /// Subtracts the records that the response to an applied transaction may return or sort; `None` if they exceed `left`.
@@ -263,8 +279,7 @@ fn rows_left(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyIndexReader,
     Some(left)
 }
 
-/// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it
-/// is large.
+/// Encodes the response to a read-only transaction, if it is small and its records are in memory.
 fn read_small_txn(
     request: &TxnRequest,
     readable: ReadableRevisions,
@@ -272,61 +287,50 @@ fn read_small_txn(
     pages: &PageReader,
     identity: encode::Identity,
     net: &mut Net,
-) -> Result<Result<Bytes, PageCacheLookupResult>, Status> {
+) -> Result<Result<Bytes, Obstacle>, Status> {
     // Even listing the revisions of a range's values takes unbounded time and memory.
     if (request.compare.iter()).any(|compare| needs_values(compare) && !compare.range_end.is_empty()) {
-        return Ok(Err(PageCacheLookupResult::SlowPath));
+        return Ok(Err(Obstacle::TooLarge));
     }
     let is_scan = |operation: &&RequestOp| match &operation.request {
         Some(Request::RequestRange(range)) => !range.range_end.is_empty(),
         _ => false,
     };
     if request.success.iter().chain(&request.failure).filter(is_scan).count() > TXN_INLINE_SCANS {
-        return Ok(Err(PageCacheLookupResult::SlowPath));
+        return Ok(Err(Obstacle::TooLarge));
     }
     let view = keys.view();
     let mut records = Records::resident(view);
-    let needed = plan::needed_by_txn(request, keys, view.revision);
+    let needed = needed_by_txn(request, keys, view.revision);
     let values = needed.len();
-    // Retry after a page load only if there are few key-values, because each retry looks all of them up again.
-    let if_few = |lookup, rows: usize| {
-        if values + rows <= API_DIRECT_ROWS {
-            lookup
-        } else {
-            PageCacheLookupResult::SlowPath
-        }
-    };
     let missing = records.missing(needed);
     let mut comparing = TxnRangeCompareEvaluator::new(request);
-    let compared = records.take_cached(pages, &missing, API_PART_BYTES);
-    if !compared.is_hit() {
-        return Ok(Err(if_few(compared, 0)));
+    if let Err(obstacle) = records.take_cached(pages, &missing, API_PART_BYTES) {
+        return Ok(Err(obstacle.among(values)));
     }
     if !comparing.step(keys, view.revision, &records) {
-        return Ok(Err(PageCacheLookupResult::SlowPath));
+        return Ok(Err(Obstacle::TooLarge));
     }
     let mut decided =
-        plan::decide_compared(request, &comparing, keys, readable, &records).map_err(|error| error::status(&error))?;
+        decide_compared(request, &comparing, keys, readable, &records).map_err(|error| error::status(&error))?;
     if !run_short(&mut decided.ranges, keys, net) {
-        return Ok(Err(PageCacheLookupResult::SlowPath));
+        return Ok(Err(Obstacle::TooLarge));
     }
     let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeQueryResult> {
         decided.ranges.iter().map(|run| runs.finish(run.clone())).collect()
     });
-    let rows = decided.ranges.iter().map(|run| run.rows().len()).sum();
+    let rows: usize = decided.ranges.iter().map(|run| run.rows().len()).sum();
     let ranges = match finished {
         Ok(ranges) => ranges,
-        Err(lookup) => return Ok(Err(if_few(lookup, rows))),
+        Err(obstacle) => return Ok(Err(obstacle.among(values + rows))),
     };
     let bytes: usize = ranges.iter().map(|rows| encode::rows_length(rows, &records)).sum();
     if bytes > API_PART_BYTES {
-        return Ok(Err(PageCacheLookupResult::SlowPath));
+        return Ok(Err(Obstacle::TooLarge));
     }
     let header = identity.header(decided.revision, view.term);
     let response = encode::read_txn_response(header, decided.succeeded, &ranges, &records);
-    Ok(response
-        .map(|response| encode(&response))
-        .ok_or(PageCacheLookupResult::SlowPath))
+    Ok(response.map(|response| encode(&response)).ok_or(Obstacle::TooLarge))
 }
 
 /// Scans the index for a transaction's ranges. Returns false if together they have too many key-values.

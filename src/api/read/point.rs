@@ -6,8 +6,8 @@
 use crate::core::{CallParts, Caller, KeyReadingRequest, PendingRead, ProgressHints, ReadPath};
 use crate::encode;
 use crate::limits::API_PART_BYTES;
+use crate::read::range::serve_range;
 use crate::read::records;
-use crate::read::short_range::serve_range;
 use ringd_grpc_server::Net;
 use ringd_proto::etcdserverpb::RangeRequest;
 use ringd_proto::wire::EncodedResponseHeader;

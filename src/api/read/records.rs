@@ -2,6 +2,7 @@
 //!
 //! Recent records are borrowed from memory. A serve core reads the others asynchronously into its own page cache.
 
+use super::plan::{MissingPage, Obstacle};
 use bytes::Bytes;
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::DiskError;
@@ -39,23 +40,6 @@ pub(crate) enum KeyValueReadError {
     Disk(String),
     /// The read kept its view for too long, so that view's pages can no longer be read.
     Expired,
-}
-
-/// The result of looking key versions up in this thread's page cache.
-pub(crate) enum PageCacheLookupResult {
-    /// All records were found.
-    Hit,
-    /// This page must be loaded first, to read the record with this id.
-    Miss(PageAddress, RecordId),
-    /// The records are too large or unreadable. The general read path handles them and reports any error.
-    SlowPath,
-}
-
-impl PageCacheLookupResult {
-    /// Whether all records were found.
-    pub(super) fn is_hit(&self) -> bool {
-        matches!(self, PageCacheLookupResult::Hit)
-    }
 }
 
 /// Reads the page store for one serve core. Clones share the page cache and the file.
@@ -302,31 +286,34 @@ impl<'v> Records<'v> {
         lengths.sum()
     }
 
-    /// Fetches `revisions` from the page cache without I/O, up to `bytes_max` bytes in total.
+    /// Fetches `revisions` from the page cache without I/O, up to `bytes_max` bytes in total. A missing page is too
+    /// large if it alone exceeds that.
     pub(super) fn take_cached(
         &mut self,
         pages: &PageReader,
         revisions: &[Revision],
         bytes_max: usize,
-    ) -> PageCacheLookupResult {
+    ) -> Result<(), Obstacle> {
         let mut cache = pages.cache();
         let mut left = bytes_max;
         for revision in revisions {
             let id = record_id(*revision);
             let record = match self.view.pages.record(&mut cache, id) {
                 Ok(Some(record)) => record,
-                Err(ReadFailure::Missing(address)) => return PageCacheLookupResult::Miss(address, id),
-                Ok(None) | Err(_) => return PageCacheLookupResult::SlowPath,
+                Err(ReadFailure::Missing(address)) if address.length() <= bytes_max => {
+                    return Err(Obstacle::Miss(MissingPage { address, id }));
+                }
+                Ok(None) | Err(_) => return Err(Obstacle::TooLarge),
             };
             let fields = record.view();
             let length = fields.key.len() + fields.value.len();
             if length > left {
-                return PageCacheLookupResult::SlowPath;
+                return Err(Obstacle::TooLarge);
             }
             left -= length;
             self.keep(*revision, &record);
         }
-        PageCacheLookupResult::Hit
+        Ok(())
     }
 
     fn keep(&mut self, revision: Revision, record: &StoredKeyVersion) {
@@ -492,10 +479,10 @@ mod tests {
         let [with_capacity, without] = [1 << 20, 0].map(|cache_bytes| {
             on_history(cache_bytes, async |pages, view| {
                 let take = |main| Records::resident(view).take_cached(pages, &[Revision::new(main, 0)], usize::MAX);
-                while let PageCacheLookupResult::Miss(address, id) = take(2) {
+                while let Err(Obstacle::Miss(MissingPage { address, id })) = take(2) {
                     pages.load_with_read_ahead(view, &address, id).await.unwrap();
                 }
-                (2..=301).filter(|main| take(*main).is_hit()).count()
+                (2..=301).filter(|main| take(*main).is_ok()).count()
             })
         });
         assert!(without > 1, "one leaf holds several records");
@@ -562,7 +549,7 @@ mod tests {
             assert!(
                 Records::resident(view)
                     .take_cached(pages, &revisions, usize::MAX)
-                    .is_hit()
+                    .is_ok()
             );
             waits
         });

@@ -4,6 +4,9 @@
 //! key-values that were read between two writes have to be held whole. A write that has taken effect must not be
 //! rejected for the size of its response, so `api::services::txn_response` bounds them before the
 //! proposal.
+//!
+//! A gRPC message starts with its length, so a range is walked twice. In key order, each walk reads key-values from the
+//! index in batches and keeps none. For other orders, see `sorted`.
 
 use crate::core::{Context, TaskExit, WriteRequest};
 use crate::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};

@@ -10,7 +10,7 @@ use crate::error;
 use crate::limits::{SPARE_TXN_OPERATIONS_MAX, TXN_KEPT_VALUES_PART};
 use crate::read::buffered::{self, AppliedWrite};
 use crate::read::point;
-use crate::read::short_range::serve_range;
+use crate::read::range::serve_range;
 use bytes::Bytes;
 use ringd_flow::WriteCost;
 use ringd_grpc_server::Net;

@@ -24,7 +24,7 @@ use super::core::{
 };
 use super::leases::{self, keep_alive};
 use super::method::{Method, methods};
-use super::read::{buffered, long_range, point, preload};
+use super::read::{buffered, point, preload, range_stream};
 use super::{error, hash, http};
 use bytes::Bytes;
 use ringd_grpc_server::{HttpExchangeId, Net};
@@ -183,7 +183,7 @@ fn serve_reads(parts: &mut CallParts<'_>, hints: &mut ProgressHints<'_>, net: &m
                 ranges.push((caller, request));
             }
             PendingRead::RangeStream { caller, request } => {
-                let result = long_range::range_stream_now(parts, caller, &request);
+                let result = range_stream::range_stream_now(parts, caller, &request);
                 parts.fail_if(net, caller, result);
             }
             PendingRead::Txn { caller, request } => {

@@ -1,7 +1,4 @@
-//! Long ranges: responses of any length, encoded under the client's flow control.
-//!
-//! A gRPC message starts with its length, so the range is walked twice: once to measure it and once to encode it. In
-//! key order, each walk reads key-values from the index in batches and keeps none. For other orders, see `sorted`.
+//! `RangeStream`: a range as a stream of messages, each of which is measured and then encoded under flow control.
 
 use crate::core::keyed::KeyedRequest;
 use crate::core::{CallParts, Caller, Context, KeyReadingRequest, PendingRead, TaskExit, TaskPriority};
@@ -10,7 +7,6 @@ use crate::error;
 use crate::method::Method;
 use crate::read::output::ResponsePartWriter;
 use crate::read::sorted::{SortMemory, SortedRange};
-use crate::read::streamed::StreamedResponse;
 use crate::read::walk::{EncodedRangeSize, measure};
 use bytes::Bytes;
 use ringd_grpc_server::Net;
@@ -21,14 +17,6 @@ use ringd_rpc::grpc::Status;
 use ringd_state_machine::state::range::RangeEvaluator;
 use ringd_state_machine::state::validate;
 use ringd_wire_format::varint::{put_varint, varint_length};
-
-/// Sends a range from a long task, because it is long or needs the disk.
-pub(super) async fn send_range(cx: Context, header: ResponseHeader, mut run: RangeEvaluator) -> Result<(), TaskExit> {
-    cx.core
-        .with_reads(|reads| reads.remainders.continue_list(&mut run, &cx.index().pin()));
-    let response = StreamedResponse::of_range(&header, run);
-    response.send(&cx, SortMemory::new(&cx)).await
-}
 
 pub(crate) fn range_stream(
     parts: &mut CallParts<'_>,
@@ -52,15 +40,17 @@ pub(crate) fn range_stream_now(
     caller: Caller,
     request: &RangeRequest,
 ) -> Result<(), Status> {
-    let view = parts.reads.index.clone().pin().view().clone();
-    let readable = parts.auth(caller).readable(&view, KeyReadingRequest::Range(request))?;
-    let run = RangeEvaluator::new(request, readable).map_err(|error| error::status(&error))?;
-    let (at_main, run) = (run.at_main(), run.restarted());
-    let header = parts.env.identity().header(view.revision, view.term);
-    let chunk_bytes = parts.env.settings.requests.max_bytes / 2;
-    let Some(pin) = parts.reads.pin_read(&view, at_main) else {
-        return range_stream_now(parts, caller, request);
+    let (view, run, pin) = loop {
+        let view = parts.reads.index.pin().view().clone();
+        let readable = parts.auth(caller).readable(&view, KeyReadingRequest::Range(request))?;
+        let run = RangeEvaluator::new(request, readable).map_err(|error| error::status(&error))?;
+        if let Some(pin) = parts.reads.pin_read(&view, run.at_main()) {
+            break (view, run.restarted(), pin);
+        }
     };
+    let at_main = run.at_main();
+    let header = parts.env.identity().header_of(&view);
+    let chunk_bytes = parts.env.settings.requests.max_bytes / 2;
     parts.spawn_read(caller, pin, TaskPriority::Long, move |task| async move {
         send_stream(&task, &header, SortedRange::new(run), at_main, chunk_bytes).await
     });
