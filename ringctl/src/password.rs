@@ -1,5 +1,12 @@
 //! Warns of passwords that are probably not what the operator meant. No warning shows any part of one.
 
+/// A line of standard input that has a password.
+pub(crate) fn decode(line: Vec<u8>) -> Result<String, &'static str> {
+    // UTF-16 without a byte order mark can pass for UTF-8 with NULs, which nobody could type to log in.
+    let text = String::from_utf8(line).ok().filter(|text| !text.contains('\0'));
+    text.ok_or("the password is not valid UTF-8 text")
+}
+
 /// Warns of blanks around a password that is used with them. `source` names its flag or file.
 pub(crate) fn warn_of_blanks(password: &str, source: &str) {
     if password.trim() != password {

@@ -180,13 +180,14 @@ impl LoadedTlsFile {
     }
 
     fn missing(&self, what: &str, label: &str) -> String {
-        if input::key_lines(&self.bytes).is_empty() {
-            return format!("no {what} found: the file is empty or not text");
-        }
         let others = Vec::from_iter(Pem::parse(&self.bytes).blocks.into_iter().map(|(label, _)| label));
-        match others.is_empty() {
-            true => format!("no {what} found: expected -----BEGIN {label}-----"),
-            false => format!("no {what} found, only {}", others.join(", ")),
+        if !others.is_empty() {
+            return format!("no {what} found, only {}", others.join(", "));
+        }
+        match input::text(&self.bytes) {
+            Err(cause) => format!("no {what} found: {cause}"),
+            Ok(text) if text.trim().is_empty() => format!("no {what} found: the file is empty"),
+            Ok(_) => format!("no {what} found: expected -----BEGIN {label}-----"),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::program::Program;
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{Compare, RequestOp, TxnRequest};
+use ringd_config::input::text_or_bytes;
 use std::io::{IsTerminal, stdin};
 
 /// The sections of a transaction.
@@ -70,7 +71,7 @@ impl Txn {
         let input = input.map_err(|error| Failure::invalid_input(go::os_error(&error)))?;
         let mut request = TxnRequest::default();
         let mut empty_lines = 0;
-        let text = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&input);
+        let text = text_or_bytes(input).map_err(|error| Failure::invalid_input(error.to_string()))?;
         for (number, line) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
             let added = match line.trim_ascii() {
                 [] => {

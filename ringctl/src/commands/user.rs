@@ -4,7 +4,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
-use crate::password::{first_word, trimmed, warn_of_blanks};
+use crate::password::{decode, first_word, trimmed, warn_of_blanks};
 use crate::program::Program;
 use clap::ArgAction;
 use ringd_client::proto::{
@@ -158,7 +158,7 @@ impl PasswordInput {
         let failed = |cause: String| Failure::bad_arguments(format!("failed to ask password: {cause}"));
         if !self.interactive {
             let line = terminal::read_line_blocking().map_err(|error| failed(error.to_string()))?;
-            let line = String::from_utf8(line).map_err(|_| failed("the password is not valid UTF-8".to_string()))?;
+            let line = decode(line).map_err(|cause| failed(cause.to_string()))?;
             let password = if program == Program::Etcdctl {
                 first_word(&line)
             } else {

@@ -30,7 +30,7 @@ pub(crate) fn read_to_end() -> io::Result<Vec<u8>> {
 pub(crate) fn read_line_blocking() -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     io::stdin().lock().read_until(b'\n', &mut line)?;
-    Ok(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).to_vec())
+    ringd_config::input::stream_line(line).map_err(io::Error::other)
 }
 
 /// Reads a line without its terminator, while connections keep running. An unterminated line is the error `EOF`.
@@ -52,7 +52,7 @@ pub(crate) fn ask_password(prompt: &str) -> Result<String> {
     write("\n")?;
     let failed = |cause: String| Failure::error(format!("failed during password entry: {cause}"));
     let line = line.map_err(|error| failed(go::os_error(&error)))?;
-    let password = String::from_utf8(line).map_err(|_| failed("the password is not valid UTF-8".into()))?;
+    let password = crate::password::decode(line).map_err(|cause| failed(cause.into()))?;
     Ok(crate::password::trimmed(&password).to_string())
 }
 

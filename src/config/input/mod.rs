@@ -16,8 +16,7 @@ mod times;
 
 pub use durations::{duration, go_duration};
 pub use error::ValueError;
-pub(crate) use files::text;
-pub use files::{TextFileError, file_url_path, key_lines, secret};
+pub use files::{TextFileError, file_url_path, key_lines, secret, stream_line, text, text_or_bytes};
 pub(crate) use lists::comma_list;
 pub use lists::{is_weak_separator, list, pair_list, prefix_list};
 pub use numbers::{byte_flag, count, size};

@@ -14,7 +14,6 @@ fn encoding_follows_the_byte_order_mark() {
     for bytes in [
         text.as_bytes().to_vec(),
         [b"\xEF\xBB\xBF", text.as_bytes()].concat(),
-        [text.as_bytes(), b"\x1a"].concat(),
         [b"\xFF\xFE", &little[..]].concat(),
         [b"\xFE\xFF", &big[..]].concat(),
     ] {
@@ -31,6 +30,44 @@ fn encoding_follows_the_byte_order_mark() {
             .contains("byte order mark")
     );
     assert!(super::text(b"\xFF\xFEa").is_err());
+}
+
+#[test]
+fn password_is_decoded_exactly_or_refused() {
+    let password = "p\u{4e0a}ß 🙂\u{fffd}";
+    for way in [0, 1, 4, 5, 6] {
+        assert_eq!(secret(&saved(&format!("{password}\n"), way)).as_deref(), Ok(password));
+    }
+    let invisible = TextFileError::InvisibleCharacter { line: 1 };
+    let malformed = TextFileError::NotUtf8 { line: 1 };
+    for (what, bytes, expected) in [
+        ("Ctrl-Z", &b"pass\x1a"[..], &invisible),
+        ("a second mark", b"\xEF\xBB\xBF\xEF\xBB\xBFpass", &invisible),
+        ("UTF-16 without a mark", b"p\0a\0", &invisible),
+        ("UTF-32", b"\xFF\xFE\0\0p\0\0\0", &invisible),
+        ("Latin-1", b"p\xe4ss", &malformed),
+        ("a lone surrogate", b"\xFF\xFEp\0\x3d\xd8", &malformed),
+    ] {
+        assert_eq!(secret(bytes).as_ref(), Err(expected), "{what}");
+    }
+}
+
+#[test]
+fn input_without_a_byte_order_mark_keeps_every_byte() {
+    let binary = b"put \xff\0 \x1a\n".to_vec();
+    assert_eq!(text_or_bytes(binary.clone()).as_ref(), Ok(&binary));
+    assert_eq!(stream_line(binary.clone()), Ok(binary));
+    for way in 4..7 {
+        assert_eq!(text_or_bytes(saved("put ä\n", way)), Ok("put ä\n".into()));
+    }
+    assert_eq!(stream_line(saved("pä\n", 6)), Ok("pä\n".into()));
+    // The stream was cut after U+4E0A, which is not the end of its line.
+    assert!(stream_line(saved("p\u{4e0a}", 5)).is_err());
+}
+
+#[test]
+fn malformed_byte_in_a_key_is_an_error() {
+    assert!(pem(b"-----BEGIN KEY-----\nAA\xffAA\n-----END KEY-----\n").is_err());
 }
 
 #[test]
@@ -164,7 +201,7 @@ fn file_url_is_decoded_although_its_literal_name_exists() {
     assert_eq!(file_url_path(&url.replace("%20", "%2520")), root.join("a%20b/c"));
 }
 
-/// A PEM file in one of the ways in which editors and templates save it.
+/// A text file in one of the ways in which editors and templates save it.
 fn saved(text: &str, way: u8) -> Vec<u8> {
     let marked = format!("\u{feff}{text}");
     match way {
@@ -231,7 +268,11 @@ proptest! {
     #[test]
     fn concatenated_pem_files_lose_no_block(files in vec(("[A-Za-z0-9+/]{64}", 0..7u8), 1..4)) {
         let block = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-        let bytes = Vec::from_iter(files.iter().flat_map(|(body, way)| saved(&block(body), *way)));
+        // The first byte order mark holds for the whole file, so UTF-16 mixes with nothing else.
+        let (_, first) = files[0];
+        let is_utf16 = |way| matches!(way, 4 | 5);
+        let fitting = |way| if is_utf16(first) || is_utf16(way) { first } else { way };
+        let bytes = Vec::from_iter(files.iter().flat_map(|(body, way)| saved(&block(body), fitting(*way))));
         prop_assert_eq!(pem(&bytes), Ok(String::from_iter(files.iter().map(|(body, _)| block(body)))));
     }
 }

@@ -188,6 +188,7 @@ fn unusable_file_is_named_at_startup() {
     files.write("encrypted.key", encrypted);
     files.write("legacy.key", legacy);
     files.write("empty", "");
+    files.write("unmarked", &utf16(&authority.pem())[2..]);
     files.write(
         "garbage",
         "-----BEGIN CERTIFICATE-----\nno base64!\n-----END CERTIFICATE-----\n",
@@ -195,6 +196,7 @@ fn unusable_file_is_named_at_startup() {
     for (flag, file, cause) in [
         ("cert-file", "other.key", "only PRIVATE KEY"),
         ("cert-file", "empty", "is empty"),
+        ("cert-file", "unmarked", "save the file as UTF-8"),
         ("cert-file", "garbage", "invalid PEM"),
         ("cert-file", ".", "not a regular file"),
         ("key-file", "missing", "No such file"),

@@ -163,13 +163,17 @@ fn builder_from_environment(prefix: &str) -> Result<AmazonS3Builder> {
     let prefix = if has_own { prefix } else { "" };
     let mut builder = AmazonS3Builder::new().with_client_options(transport::default_options());
     for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-        let value = value.trim_start_matches('\u{feff}').trim();
+        let name = name.to_string_lossy();
         let plain = name.strip_prefix(prefix).filter(|plain| plain.starts_with("AWS_"));
         let key = plain.and_then(|plain| plain.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().ok());
-        let Some(key) = key.filter(|_| !value.is_empty()) else {
+        let Some(key) = key else { continue };
+        let value = value
+            .to_str()
+            .ok_or_else(|| Error::Config(format!("{name} is not UTF-8")))?;
+        let value = value.trim_start_matches('\u{feff}').trim();
+        if value.is_empty() {
             continue;
-        };
+        }
         let is_valid = match key {
             AmazonS3ConfigKey::Region | AmazonS3ConfigKey::DefaultRegion => is_plain_name(value),
             AmazonS3ConfigKey::AccessKeyId | AmazonS3ConfigKey::Token => {

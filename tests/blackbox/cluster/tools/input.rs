@@ -36,10 +36,9 @@ fn txn_from_a_file_does_what_is_written_or_fails() {
     put(&server, "k", "1");
     for case in TRANSACTIONS.lines() {
         let (text, expected) = case.split_once(" -> ").unwrap();
-        for input in [
-            text.replace('|', "\n"),
-            format!("\u{feff}{}", text.replace('|', "\r\n")),
-        ] {
+        let marked = format!("\u{feff}{}", text.replace('|', "\r\n"));
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        for input in [text.replace('|', "\n").into_bytes(), marked.into_bytes(), utf16] {
             let result = with_input(ringctl(&[]), &server, "txn", &input);
             if let Some(cause) = expected.strip_prefix("error: ") {
                 assert_fails(result, &[cause]);

@@ -29,9 +29,9 @@ fn online(server: &Server, line: &str) -> CommandOutput {
 }
 
 /// Runs `program` for `server`, with `input` in a file on its standard input.
-fn with_input(mut program: Command, server: &Server, line: &str, input: &str) -> CommandOutput {
+fn with_input(mut program: Command, server: &Server, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
     let mut file = tempfile::tempfile().unwrap();
-    file.write_all(input.as_bytes()).unwrap();
+    file.write_all(input.as_ref()).unwrap();
     file.rewind().unwrap();
     program.args(line.split(' ')).args(["--endpoints", &server.address()]);
     output(

@@ -49,6 +49,11 @@ fn empty_password_is_refused_and_one_with_blanks_is_kept_whole() {
             assert_fails(run(line, input), &["empty"]);
         }
     }
+    for utf16 in [&b"\xFF\xFEp\0\n\0"[..], b"\xFE\xFF\0p\0\n", b"p\0\n\0"] {
+        for line in ["user add root --interactive=false", "user add root"] {
+            assert_fails(with_input(ringctl(&[]), &server, line, utf16), &["UTF-8"]);
+        }
+    }
     assert_eq!(run("user list", "").out, "ann\n");
     assert_succeeds(run("user add certified --no-password", ""));
     assert_succeeds(run("user add root --interactive=false", "\u{feff}horse battery\r\n"));
