@@ -22,8 +22,9 @@ pub enum BackupError {
     /// The file has no trailing hash.
     #[error(
         "snapshot missing hash but --skip-hash-check=false ({}, file size {length}); if the file is truncated, copy it \
-         again; if it is from etcd's data directory, convert that directory with `ringctl import`, or add \
-         --skip-hash-check to restore the file without the writes that are only in the WAL",
+         again; if it is compressed or encrypted, unpack it; if it is from etcd's data directory, convert that \
+         directory with `ringctl import`, or add --skip-hash-check to restore the file without the writes that are \
+         only in the WAL",
         path.display()
     )]
     NoHash {

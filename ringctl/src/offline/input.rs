@@ -110,7 +110,6 @@ fn copy_if_needed(mut file: File) -> Result<Option<File>, UnpackError> {
     let start = read_start(&mut file).unwrap_or_default();
     match Packing::of(&start) {
         None => Ok(None),
-        Some(Packing::Unsupported(what)) => Err(UnpackError::Unsupported(what)),
         Some(Packing::Zip) => unpack(|unpacker| unpacker.zip(file)).map(Some),
         Some(Packing::Gzip | Packing::Zstd) => {
             let mut whole = io::Read::chain(start.as_slice(), file);

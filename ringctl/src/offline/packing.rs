@@ -1,15 +1,15 @@
-//! Recognizes by its content how a snapshot is packed, and unpacks it.
+//! Unpacks a snapshot with the library that recognizes its first bytes.
 
 use crate::table::size;
 use crate::temporary::{self, TemporaryFileError};
-use flate2::read::{DeflateDecoder, MultiGzDecoder};
+use flate2::read::{DeflateDecoder, GzDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use ringd_storage::bbolt::is_database;
 use ringd_storage::pages::is_page_file;
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-/// The bytes at the start of a file that cover every mark, and both meta pages of a database.
+/// The bytes at the start of a file that cover the header of a packed one, and both meta pages of a database.
 const START_BYTES: u64 = 8192;
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -18,66 +18,22 @@ pub(crate) enum Packing {
     Gzip,
     Zstd,
     Zip,
-    /// Says what the file is, and how to unpack it.
-    Unsupported(&'static str),
 }
-
-/// The offset of a mark, the mark, and what it stands for.
-const MARKS: [(usize, &[u8], Packing); 10] = {
-    use Packing::{Gzip, Unsupported, Zip, Zstd};
-    [
-        (0, b"\x1f\x8b\x08", Gzip),
-        (0, b"\x28\xb5\x2f\xfd", Zstd),
-        // pzstd begins with a frame that decoders skip.
-        (0, b"\x50\x2a\x4d\x18", Zstd),
-        (0, b"PK\x03\x04", Zip),
-        (
-            0,
-            b"\xfd7zXZ\0",
-            Unsupported("compressed with xz; unpack it with `unxz --keep`"),
-        ),
-        (
-            0,
-            b"BZh",
-            Unsupported("compressed with bzip2; unpack it with `bunzip2 --keep`"),
-        ),
-        (
-            0,
-            b"\x04\x22\x4d\x18",
-            Unsupported("compressed with lz4; unpack it with `unlz4`"),
-        ),
-        (257, b"ustar", Unsupported("a tar archive; unpack it with `tar xf`")),
-        (
-            0,
-            b"age-encryption.org/",
-            Unsupported("encrypted with age; decrypt it first"),
-        ),
-        (
-            0,
-            b"-----BEGIN AGE",
-            Unsupported("encrypted with age; decrypt it first"),
-        ),
-    ]
-};
 
 /// Why no database comes out of an input. Each text continues a sentence that begins with the input's name.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnpackError {
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
-    #[error("cannot be unpacked, and may be truncated or corrupt: {0}")]
-    Corrupt(io::Error),
+    #[error("cannot be unpacked: {0}")]
+    Decoder(io::Error),
     #[error("needs a temporary copy, but ringctl {0}")]
     Temporary(#[from] TemporaryFileError),
-    #[error("is {0}")]
-    Unsupported(&'static str),
-    #[error("is packed twice; unpack it once")]
-    Nested,
     #[error("is a terminal; pipe a snapshot into the command, or name its file")]
     Terminal,
     #[error("is empty")]
     Empty,
-    #[error("holds neither a snapshot nor a database")]
+    #[error("holds neither a snapshot nor a database; ringctl unpacks only one layer of gzip, zstd or zip")]
     Foreign,
     #[error("is a zip archive with {0} files; it must have only the snapshot")]
     ZipEntries(usize),
@@ -98,16 +54,24 @@ pub(super) fn read_start(input: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(start)
 }
 
-/// A page file begins with a checksum, which can equal a mark. So this comes first.
+/// A page file begins with a checksum, which can look like the header of a packed file. So this comes first.
 fn is_data(start: &[u8]) -> bool {
     is_database(start) || is_page_file(start)
 }
 
 impl Packing {
     pub(super) fn of(start: &[u8]) -> Option<Packing> {
-        let is_marked = |offset: usize, mark: &[u8]| start.get(offset..).is_some_and(|rest| rest.starts_with(mark));
-        let found = MARKS.iter().find(|(offset, mark, _)| is_marked(*offset, mark));
-        found.map(|(.., packing)| *packing).filter(|_| !is_data(start))
+        if is_data(start) {
+            None
+        } else if GzDecoder::new(start).header().is_some() {
+            Some(Packing::Gzip)
+        } else if zstd::zstd_safe::get_frame_content_size(start).is_ok() {
+            Some(Packing::Zstd)
+        } else {
+            // Every kind of zip record begins so. rawzip searches from the end instead, where it could take a stored
+            // value for the archive.
+            start.starts_with(b"PK").then_some(Packing::Zip)
+        }
     }
 }
 
@@ -135,23 +99,22 @@ impl<'a> Unpacker<'a> {
         let mut whole = start.as_slice().chain(input);
         match Packing::of(&start) {
             None => self.database(&mut whole, UnpackError::Unreadable),
-            Some(Packing::Gzip) => self.database(&mut MultiGzDecoder::new(whole), UnpackError::Corrupt),
+            Some(Packing::Gzip) => self.database(&mut MultiGzDecoder::new(whole), UnpackError::Decoder),
             Some(Packing::Zstd) => {
-                let mut decoder = zstd::Decoder::new(whole).map_err(UnpackError::Corrupt)?;
-                self.database(&mut decoder, UnpackError::Corrupt)
+                let mut decoder = zstd::Decoder::new(whole).map_err(UnpackError::Decoder)?;
+                self.database(&mut decoder, UnpackError::Decoder)
             }
             // The list of an archive's files is at its end.
             Some(Packing::Zip) => {
                 let archive = self.copy(&mut whole, UnpackError::Unreadable)?;
                 self.zip(archive)
             }
-            Some(Packing::Unsupported(what)) => Err(UnpackError::Unsupported(what)),
         }
     }
 
     /// Unpacks the only file of a zip archive, as k3s and RKE2 write them.
     pub(super) fn zip(&mut self, file: File) -> Result<File, UnpackError> {
-        let corrupt = |error: rawzip::Error| UnpackError::Corrupt(io::Error::other(error.to_string()));
+        let corrupt = |error: rawzip::Error| UnpackError::Decoder(io::Error::other(error.to_string()));
         let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
         let archive = ZipArchive::from_file(file, &mut buffer).map_err(corrupt)?;
         let mut entries = archive.entries(&mut buffer);
@@ -172,19 +135,19 @@ impl<'a> Unpacker<'a> {
             Some(CompressionMethod::DEFLATE) => Box::new(DeflateDecoder::new(entry.reader())),
             _ => return Err(UnpackError::ZipMethod),
         };
-        self.database(&mut entry.verifying_reader(content), UnpackError::Corrupt)
+        self.database(&mut entry.verifying_reader(content), UnpackError::Decoder)
     }
 
     /// Like [`Self::copy`], but refuses anything else than a database before it takes space.
     fn database(&mut self, input: &mut dyn Read, failed: fn(io::Error) -> UnpackError) -> Result<File, UnpackError> {
         let start = read_start(input).map_err(failed)?;
-        match Packing::of(&start) {
-            Some(Packing::Unsupported(what)) => Err(UnpackError::Unsupported(what)),
-            Some(_) => Err(UnpackError::Nested),
-            None if start.is_empty() => Err(UnpackError::Empty),
-            None if !is_data(&start) => Err(UnpackError::Foreign),
-            None => self.copy(&mut start.as_slice().chain(input), failed),
+        if start.is_empty() {
+            return Err(UnpackError::Empty);
         }
+        if !is_data(&start) {
+            return Err(UnpackError::Foreign);
+        }
+        self.copy(&mut start.as_slice().chain(input), failed)
     }
 
     fn copy(&mut self, input: &mut dyn Read, failed: fn(io::Error) -> UnpackError) -> Result<File, UnpackError> {
@@ -232,8 +195,13 @@ mod tests {
 
     /// The content is stored as it is, whatever `method` claims.
     fn zip(names: &[&str], method: CompressionMethod, content: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        let mut archive = ZipArchiveWriter::new(&mut bytes);
+        zip_after(b"", names, method, content)
+    }
+
+    fn zip_after(marker: &[u8], names: &[&str], method: CompressionMethod, content: &[u8]) -> Vec<u8> {
+        let mut bytes = marker.to_vec();
+        let builder = ZipArchiveWriter::builder().with_offset(marker.len() as u64);
+        let mut archive = builder.build(&mut bytes);
         for name in names {
             let (mut entry, config) = archive.new_file(*name).compression_method(method).start().unwrap();
             let mut writer = config.wrap(&mut entry);
@@ -272,11 +240,44 @@ mod tests {
     }
 
     #[test]
+    fn zstd_is_read_around_any_skippable_frame() {
+        let database = database();
+        for (kind, length) in [(0x50, 0), (0x5e, 9), (0x5f, 3 * START_BYTES as u32)] {
+            let header = [[kind, 0x2a, 0x4d, 0x18], length.to_le_bytes()].concat();
+            let skipped = [header, vec![b'x'; length as usize]].concat();
+            let input = [skipped.clone(), zstd(&database), skipped].concat();
+            assert!(unpack(&input, u64::MAX).unwrap() == database, "{kind:x}");
+        }
+    }
+
+    /// `zip -s` writes the first marker, and PKZIP the second.
+    #[test]
+    fn split_zip_archive_of_one_part_is_read() {
+        let database = database();
+        for marker in [b"PK\x07\x08", b"PK00"] {
+            let input = zip_after(marker, &["db"], CompressionMethod::STORE, &database);
+            assert!(unpack(&input, u64::MAX).unwrap() == database);
+        }
+    }
+
+    #[test]
+    fn padding_gets_the_reason_of_the_library() {
+        let database = database();
+        let [gzip, zstd, zip] = packings(&database).map(|packed| [packed, vec![0; 512]].concat());
+        for (input, reason) in [(gzip, "invalid gzip header"), (zstd, "Unknown frame descriptor")] {
+            let error = unpack(&input, u64::MAX).unwrap_err().to_string();
+            assert_eq!(error, format!("cannot be unpacked: {reason}"));
+        }
+        assert!(unpack(&zip, u64::MAX).unwrap() == database);
+    }
+
+    #[test]
     fn truncated_input_is_never_taken_for_a_whole_one() {
         for input in packings(&database()) {
-            for length in [5, 40, input.len() / 2, input.len() - 1] {
+            assert!(unpack(&input[..5], u64::MAX).is_err());
+            for length in [40, input.len() / 2, input.len() - 1] {
                 let result = unpack(&input[..length], u64::MAX).map(|bytes| bytes.len());
-                assert!(matches!(result, Err(UnpackError::Corrupt(_))), "{length}: {result:?}");
+                assert!(matches!(result, Err(UnpackError::Decoder(_))), "{length}: {result:?}");
             }
         }
     }
@@ -285,7 +286,7 @@ mod tests {
     fn changed_byte_in_a_zip_archive_is_noticed() {
         let mut input = zip(&["db"], CompressionMethod::STORE, &database());
         input[30_000] ^= 1;
-        assert!(matches!(unpack(&input, u64::MAX), Err(UnpackError::Corrupt(_))));
+        assert!(matches!(unpack(&input, u64::MAX), Err(UnpackError::Decoder(_))));
     }
 
     #[test]
@@ -305,9 +306,9 @@ mod tests {
             (Vec::new(), "is empty"),
             (gzip(b""), "is empty"),
             (zstd(&[0; 100_000]), "neither a snapshot"),
-            (gzip(&tar), "is a tar archive"),
-            (gzip(&zstd(&database())), "packed twice"),
-            (b"\xfd7zXZ\0".to_vec(), "unxz"),
+            (gzip(&tar), "only one layer of gzip"),
+            (gzip(&zstd(&database())), "only one layer of gzip"),
+            (b"\xfd7zXZ\0".to_vec(), "only one layer of gzip"),
             (zip(&["a", "b"], CompressionMethod::STORE, &database()), "with 2 files"),
             (
                 zip(&["a"], CompressionMethod::SHRUNK, &database()),
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn database_that_begins_like_a_mark_is_not_packed() {
+    fn database_that_begins_like_a_header_is_not_packed() {
         let mut database = database();
         database[..3].copy_from_slice(b"\x1f\x8b\x08");
         assert_eq!(Packing::of(&database), None);

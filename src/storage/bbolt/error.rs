@@ -15,7 +15,10 @@ pub enum ReadError {
         source: io::Error,
     },
     /// Neither meta page is valid.
-    #[error("{file} is corrupt or not a bbolt file (meta page 0: {first}; meta page 1: {second}); use another copy")]
+    #[error(
+        "{file} is corrupt or not a bbolt file (meta page 0: {first}; meta page 1: {second}); if it is compressed or \
+         encrypted, unpack it, or else use another copy"
+    )]
     NoMeta {
         file: Arc<str>,
         /// Why meta page 0 is invalid.

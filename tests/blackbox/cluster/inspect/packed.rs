@@ -143,7 +143,7 @@ fn bad_input_is_named_by_every_reader() {
     let unusable = [
         ("input", &packed[..packed.len() - 9], "input cannot be unpacked"),
         ("input", &gzip(b"some text"), "input holds neither a snapshot"),
-        ("input", b"BZh9", "input is compressed with bzip2"),
+        ("input", b"BZh9", "compressed or encrypted, unpack it"),
         ("-", b"", "standard input is empty"),
     ];
     for (number, line) in READERS.into_iter().enumerate() {
