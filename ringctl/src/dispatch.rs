@@ -2,7 +2,7 @@
 //!
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
-use crate::offline::arguments::{first_operand, subcommand};
+use crate::online::cli::syntax::{CommandPath, find_subcommand};
 use crate::program::Program;
 use crate::{commands, offline};
 use clap::Command;
@@ -29,18 +29,20 @@ pub(crate) fn is_offline(program: Program, root: &Command, arguments: &[OsString
 /// Whether `arguments` name an offline command. Recurses into subcommands that exist both offline and online. Flags are
 /// looked up from `root`, which has the global ones.
 fn names_offline_command(root: &Command, [all, offline, online]: [&Command; 3], mut arguments: Vec<OsString>) -> bool {
-    let Some(position) = first_operand(root, &arguments).filter(|_| offline.has_subcommands()) else {
+    let position = CommandPath::new(root).first_operand(&arguments);
+    let Some(position) = position.filter(|_| offline.has_subcommands()) else {
         return has_offline_flag(&arguments);
     };
     let word = arguments.remove(position);
-    match (subcommand(offline, &word), commands::find_subcommand(online, &word)) {
+    let next_offline = find_subcommand(offline, &word, offline::may_abbreviate);
+    match (next_offline, commands::find_subcommand(online, &word)) {
         (None, Some(next)) if next.get_name() == "help" => {
             names_offline_command(root, [all, offline, online], arguments)
         }
         (None, Some(_)) => false,
         // Treat an unknown `snapshot` subcommand as offline, so that it is rejected; etcdctl would exit with 0.
         (None, None) => offline.get_name() == "snapshot",
-        // An abbreviation that is ambiguous across both modes, like `v` or `snapshot s` (status, save), is offline.
+        // An abbreviation that is ambiguous across both modes, like `d` or `snapshot s` (status, save), is offline.
         (Some(offline), Some(online)) => match commands::find_subcommand(all, &word) {
             Some(all) => names_offline_command(root, [all, offline, online], arguments),
             None => true,

@@ -29,7 +29,6 @@ mod temporary;
 mod trial;
 mod ui;
 
-use online::cli::syntax::without_carriage_return;
 use program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -50,12 +49,9 @@ pub fn main() -> ExitCode {
         arguments[0] = "version".into();
     }
     let tree = dispatch::command_tree(program);
-    match dispatch::is_offline(program, &tree, &arguments) {
-        true if program == Program::Ringctl => {
-            let words = arguments.iter().map(|word| without_carriage_return(word).into());
-            offline::main(program, &tree, words.collect())
-        }
-        true => offline::main(program, &tree, arguments),
-        false => commands::main(program, &tree, arguments),
+    if dispatch::is_offline(program, &tree, &arguments) {
+        offline::main(program, &tree, arguments)
+    } else {
+        commands::main(program, &tree, arguments)
     }
 }

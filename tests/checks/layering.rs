@@ -23,7 +23,7 @@ const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
     (
         "ringctl/src",
         &[],
-        "stderr columns table temporary progress program password output_file kubernetes offline online source \
+        "stderr columns table temporary progress program password output_file kubernetes online offline source \
          doctor ui trial commands dispatch main",
     ),
     (

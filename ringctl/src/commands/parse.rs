@@ -3,6 +3,7 @@
 use super::Command;
 use super::extension::RingdOnlyCommand;
 use super::own_flags;
+use crate::offline;
 use crate::online::cli::syntax::{self, CommandPath};
 use crate::online::cli::variables::Variables;
 use crate::online::cli::{GlobalFlags, convert, environment, help, to_arguments};
@@ -66,9 +67,9 @@ pub(crate) fn etcdctl_command_tree() -> clap::Command {
         })
 }
 
-/// A [`RingdOnlyCommand`] has no abbreviation, nor have some offline commands, so that etcdctl's keep working.
+/// ringctl's own commands have no abbreviations, so that etcdctl's keep working.
 fn may_abbreviate(name: &str) -> bool {
-    !RingdOnlyCommand::has_subcommand(name) && !["move-wal", "recover", "salvage", "set-aside"].contains(&name)
+    !RingdOnlyCommand::has_subcommand(name) && offline::may_abbreviate(name)
 }
 
 /// The subcommand that `word` names or abbreviates.

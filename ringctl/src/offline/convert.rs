@@ -7,7 +7,7 @@ use super::member_settings::MemberSettings;
 use super::output::{self, Format};
 use crate::progress::Progress;
 use clap::ArgAction;
-use ringd_config::{input, values};
+use ringd_config::values;
 use ringd_conversion::limits::ETCD_QUOTA_BYTES_DEFAULT;
 use ringd_conversion::{
     ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
@@ -42,7 +42,7 @@ pub(crate) struct ImportArguments {
     #[arg(long)]
     dry_run: bool,
     /// The member's flag of this name, for --dry-run; 0 is the default, 2 GiB
-    #[arg(long, requires = "dry_run", allow_negative_numbers = true, value_name = "BYTES", value_parser = quota_bytes)]
+    #[arg(long, requires = "dry_run", value_name = "BYTES")]
     quota_backend_bytes: Option<i64>,
 }
 
@@ -54,16 +54,11 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "VERSION", value_parser = etcd_version)]
     etcd_version: MinorVersion,
     /// etcd's flag of this name, to warn if the database is near or above it; 0 is etcd's default, 2 GiB
-    #[arg(long, allow_negative_numbers = true, value_name = "BYTES",
-          value_parser = quota_bytes)]
+    #[arg(long, value_name = "BYTES")]
     quota_backend_bytes: Option<i64>,
 }
 
 /// Plain digits are decimal, even after a zero.
-fn quota_bytes(text: &str) -> Result<i64, input::ValueError> {
-    text.parse().or_else(|_| input::byte_flag(text))
-}
-
 /// Also accepts a release or an image tag, such as `v3.6.4` or `3.5.21-0`.
 fn etcd_version(text: &str) -> Result<MinorVersion, String> {
     let version = MinorVersion::parse_short(text.strip_prefix('v').unwrap_or(text));

@@ -20,7 +20,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     directory: directory::DataDirFlags,
     /// Index of the first entry to print
-    #[arg(long, value_name = "INDEX", default_value_t = 0, value_parser = super::arguments::unsigned)]
+    #[arg(long, value_name = "INDEX", default_value_t = 0)]
     from: u64,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Highest revision to hash; 0 for the latest
-    #[arg(long, default_value_t = 0, value_parser = ringd_config::values::integer)]
+    #[arg(long, default_value_t = 0)]
     rev: i64,
 }
 

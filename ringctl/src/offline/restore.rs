@@ -1,6 +1,5 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 
-use super::arguments::unsigned;
 use super::database::Database;
 use super::disk::ProgressReportingDisk;
 use super::input::location;
@@ -60,7 +59,7 @@ pub(crate) struct Arguments {
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     keep_revisions: bool,
     /// Increase the revision by exactly this amount, like etcdutl; requires --mark-compacted
-    #[arg(long, value_name = "COUNT", value_parser = unsigned)]
+    #[arg(long, value_name = "COUNT")]
     bump_revision: Option<u64>,
     /// Mark the bumped revision as compacted, so that watch clients list again; requires --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
@@ -71,7 +70,7 @@ pub(crate) struct Arguments {
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     value_compression: bool,
     /// Accepted for compatibility with etcdutl; has no effect
-    #[arg(long, value_name = "BYTES", hide = true, value_parser = unsigned)]
+    #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
 }
 

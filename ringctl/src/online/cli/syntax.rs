@@ -1,6 +1,7 @@
 //! Splits a command line into command, flags and operands by the rules of cobra and pflag, with their error texts.
 //!
-//! clap declares the commands and converts the flag values, but its own syntax and errors differ from etcdctl's.
+//! clap declares the commands and converts the flag values, but its own syntax and errors differ from those of
+//! etcdctl and etcdutl. The offline commands use this parser too.
 
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
@@ -104,6 +105,14 @@ pub(crate) fn find_subcommand<'a>(
 }
 
 impl<'a> CommandPath<'a> {
+    /// The program itself, without a command.
+    pub(crate) fn new(root: &'a Command) -> CommandPath<'a> {
+        CommandPath {
+            ancestors: Vec::new(),
+            command: root,
+        }
+    }
+
     /// Finds the command that `arguments` name, and removes its names from them. `may_abbreviate` applies to the top
     /// level only.
     pub(crate) fn resolve(
@@ -111,10 +120,7 @@ impl<'a> CommandPath<'a> {
         arguments: &mut Vec<OsString>,
         may_abbreviate: fn(&str) -> bool,
     ) -> CommandPath<'a> {
-        let mut path = CommandPath {
-            ancestors: Vec::new(),
-            command: root,
-        };
+        let mut path = CommandPath::new(root);
         while let Some(position) = path.first_operand(arguments)
             && let Some(next) = find_subcommand(path.command, &arguments[position], |name| {
                 // `member pr` is `member promote`.
@@ -260,6 +266,11 @@ impl<'a> CommandPath<'a> {
 
     /// Passes the scanned flags to clap, and returns its matches, from which the caller builds the typed command.
     pub(crate) fn matches(&self, scanned: &ScannedArgs) -> Result<ArgMatches, clap::Error> {
+        self.root().clone().try_get_matches_from(self.clap_line(scanned))
+    }
+
+    /// The names and the scanned flags, in a form that clap cannot misread.
+    pub(crate) fn clap_line(&self, scanned: &ScannedArgs) -> Vec<OsString> {
         let mut line: Vec<OsString> = self.names().into_iter().map(OsString::from).collect();
         for (flag, value) in &scanned.flags {
             let mut argument = OsString::from(format!("--{}", flag.get_long().unwrap_or_default()));
@@ -270,7 +281,7 @@ impl<'a> CommandPath<'a> {
             }
             line.push(argument);
         }
-        self.root().clone().try_get_matches_from(line)
+        line
     }
 }
 
