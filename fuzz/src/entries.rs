@@ -221,5 +221,5 @@ fn settings(bytes: &[u8]) {
     let (pattern, key) = bytes.split_at(bytes.len() / 2);
     let pattern = input::PrefixPattern::new(pattern);
     assert!(!pattern.matches(key) || key.starts_with(pattern.head()));
-    let _ = input::pem(bytes);
+    let _ = input::Pem::parse(bytes).into_text();
 }

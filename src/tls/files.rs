@@ -166,9 +166,6 @@ impl LoadedTlsFile {
     /// The PEM blocks with their labels. A DER file is one block with an empty label.
     fn blocks(&self) -> Vec<(String, Result<Vec<u8>, TlsError>)> {
         let pem = Pem::parse(&self.bytes);
-        if pem.blocks.is_empty() && self.bytes.first() == Some(&0x30) {
-            return vec![(String::new(), Ok(self.bytes.clone()))];
-        }
         if pem.has_skipped_block {
             let path = self.path.display();
             tracing::warn!(%path, "ignoring a PEM block that does not begin on a line of its own");

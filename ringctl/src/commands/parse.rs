@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn help_lists_no_online_command_as_offline() {
-        let root = command_tree().subcommand(clap::Command::new("export"));
+        // `recover` is parsed as an offline command, but works through a running member.
+        let root = command_tree().subcommands(["export", "recover"].map(clap::Command::new));
         let help = help_topic(Program::Ringctl, &root, &[]).unwrap();
         let (_, section) = help.split_once("\nOffline commands").unwrap();
         let names = section.lines().skip(1).map_while(|line| line.split_whitespace().next());

@@ -10,7 +10,7 @@ use super::probe::{Access, Fact, Probe, Unknown, by};
 use super::restart::RestartReport;
 use super::settings::Settings;
 use super::text::clean;
-use crate::online::connect::read_file;
+use crate::online::connect::read_pem;
 use crate::online::load::LOAD;
 use crate::source::{Keyspace, Scan, USAGE};
 use futures_util::future::join_all;
@@ -162,8 +162,8 @@ async fn scrape_copy(access: &Access, url: &str, deadline: Instant) -> (String, 
 
 /// The connector has validated the file, if the flag is set.
 fn certificates_in(path: &str) -> Vec<Certificate> {
-    let pem = ringd_config::input::pem(&read_file(path).unwrap_or_default()).unwrap_or_default();
-    CertificateDer::pem_slice_iter(pem.as_bytes())
+    let pem = read_pem(path.as_ref()).unwrap_or_default();
+    CertificateDer::pem_slice_iter(&pem)
         .flatten()
         .filter_map(|der| Certificate::parse(&der))
         .collect()

@@ -10,7 +10,7 @@ use ringd_reactor::lookup::dns::Resolver;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(crate) use super::tls_flags::{DestinationTlsFlags, TlsFlags, read_file};
+pub(crate) use super::tls_flags::{DestinationTlsFlags, TlsFlags, read_pem};
 
 /// gRPC for Go raises shorter keepalive intervals to this.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 /// The TLS flags for connecting to one cluster. An empty path means that the flag is unset.
 #[derive(Clone, Default)]
@@ -119,15 +120,29 @@ impl TlsFlags {
     }
 }
 
-pub(crate) fn read_file(path: &str) -> Result<Vec<u8>> {
+fn read_file(path: &str) -> Result<Vec<u8>> {
     read_repeatably(Path::new(path))
         .map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
 }
 
-fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    input::pem(&read_repeatably(path)?)
-        .map(String::into_bytes)
-        .map_err(io::Error::other)
+/// Reads a file in any form that the server reads, as the PEM that the client library needs.
+pub(crate) fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    let mut pem = input::Pem::parse(&read_repeatably(path)?);
+    for (label, content) in &mut pem.blocks {
+        let Ok(der) = content else { continue };
+        // Like the server, this goes by the content, because DER has no label and a key's label may be wrong.
+        let is_der = label.is_empty();
+        let is_key = is_der || label.ends_with("PRIVATE KEY");
+        *label = match PrivateKeyDer::try_from(&der[..]) {
+            Ok(PrivateKeyDer::Pkcs1(_)) if is_key => "RSA PRIVATE KEY",
+            Ok(PrivateKeyDer::Sec1(_)) if is_key => "EC PRIVATE KEY",
+            Ok(PrivateKeyDer::Pkcs8(_)) if is_key => "PRIVATE KEY",
+            _ if is_der => "CERTIFICATE",
+            _ => continue,
+        }
+        .to_string();
+    }
+    pem.into_text().map(String::into_bytes).map_err(io::Error::other)
 }
 
 /// Reads a file, and remembers the content of a pipe such as `<(…)`, which can be read only once. A command may

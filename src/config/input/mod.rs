@@ -22,5 +22,5 @@ pub use lists::{is_weak_separator, list, pair_list, prefix_list};
 pub use numbers::{byte_flag, count, size};
 pub use patterns::PrefixPattern;
 pub(crate) use patterns::{PatternError, check_grouping_pattern};
-pub use pem_blocks::{Pem, PemError, pem};
+pub use pem_blocks::{Pem, PemError};
 pub use times::{InvalidTime, LocalZone, TimeError, time};

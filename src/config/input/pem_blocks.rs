@@ -5,6 +5,8 @@ use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 const BEGIN: &str = "-----BEGIN ";
+/// The first byte of every certificate, key and CRL in DER.
+const DER_SEQUENCE: u8 = 0x30;
 
 /// A base64 decoder that accepts whatever the decoder of Go or of rustls accepts.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -26,7 +28,8 @@ pub enum PemError {
 /// The content of a PEM file.
 #[derive(Default)]
 pub struct Pem {
-    /// Each block's label and content. An invalid block is an error only for a reader that needs it.
+    /// Each block's label and content. An invalid block is an error only for a reader that needs it. A DER file is
+    /// one block with an empty label.
     pub blocks: Vec<(String, Result<Vec<u8>, PemError>)>,
     /// Whether a label or a header says that a key is encrypted.
     pub is_encrypted: bool,
@@ -54,7 +57,23 @@ impl Pem {
                 pem.blocks.push((label.to_string(), decode(label, rest)));
             }
         }
+        if pem.blocks.is_empty() && bytes.first() == Some(&DER_SEQUENCE) {
+            pem.blocks.push((String::new(), Ok(bytes.to_vec())));
+        }
         pem
+    }
+
+    /// Writes the blocks in the strict form that every library reads.
+    pub fn into_text(self) -> Result<String, PemError> {
+        let mut text = String::new();
+        for (label, content) in self.blocks {
+            if content.is_err() && !label.contains("CERTIFICATE") && !label.contains("KEY") {
+                continue;
+            }
+            let lines: String = content?.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
+            text += &format!("{BEGIN}{label}-----\n{lines}-----END {label}-----\n");
+        }
+        Ok(text)
     }
 }
 
@@ -74,17 +93,4 @@ fn decode(label: &str, rest: &str) -> Result<Vec<u8>, PemError> {
     let lines = body.lines().filter(|line| !line.contains(':'));
     let base64: String = lines.flat_map(str::split_whitespace).collect();
     BASE64.decode(base64).map_err(PemError::Base64)
-}
-
-/// Rewrites a PEM file in the strict form that every library reads. The result is empty if there is no block.
-pub fn pem(bytes: &[u8]) -> Result<String, PemError> {
-    let mut text = String::new();
-    for (label, content) in Pem::parse(bytes).blocks {
-        if content.is_err() && !label.contains("CERTIFICATE") && !label.contains("KEY") {
-            continue;
-        }
-        let lines: String = content?.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
-        text += &format!("{BEGIN}{label}-----\n{lines}-----END {label}-----\n");
-    }
-    Ok(text)
 }

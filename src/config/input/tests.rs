@@ -5,6 +5,10 @@ use proptest::collection::vec;
 use proptest::{prop_assert_eq, proptest};
 use std::time::Duration;
 
+fn pem(bytes: &[u8]) -> Result<String, PemError> {
+    Pem::parse(bytes).into_text()
+}
+
 #[test]
 fn encoding_follows_the_byte_order_mark() {
     let text = "name: münchen\n";

@@ -84,6 +84,18 @@ fn ringctl_reads_utf16_pem() {
 }
 
 #[test]
+fn ringctl_reads_der_like_the_server() {
+    let authority = CertificateAuthority::new("ca");
+    let files = TlsFiles::of(&authority, &authority.certify("server"));
+    for name in ["ca.crt", "server.crt", "server.key"] {
+        let block = pem::parse(fs::read(files.path(name)).unwrap()).unwrap();
+        files.write(name, block.contents());
+    }
+    let server = Server::start(Program::Ringd, &as_args(&files.for_clients()));
+    online(&server, &files.path(""), &format!("put k v {TLS_FLAGS}")).expect(0, &["OK"]);
+}
+
+#[test]
 fn missing_tls_flags_are_named() {
     for program in [Program::Ringd, Program::Reference] {
         let (server, files) = with_tls(program);

@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Key-value commands", "compaction del get lease ls put txn watch"),
     (
         "Cluster maintenance commands",
-        "alarm defrag downgrade endpoint member move-leader quota reclaim snapshot",
+        "alarm defrag downgrade endpoint member move-leader quota reclaim recover snapshot",
     ),
     ("Continuous backup commands", "backup history revert"),
     ("Standby cluster commands", "promote replicate switchover"),
