@@ -62,7 +62,8 @@ fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Erro
         });
         let symbols = messages.chain(enums).chain(services);
         let symbols: Vec<String> = symbols.map(|symbol| format!("{package}.{symbol}")).collect();
-        let (name, imports) = (file.name(), &file.dependency);
+        let name = file.name();
+        let imports = &file.dependency;
         let descriptor = FileDescriptorProto {
             source_code_info: None,
             ..file.clone()
@@ -101,8 +102,11 @@ fn schemas(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
     for file in files {
         for service in &file.service {
             for method in &service.method {
-                let (request, response) = (constant(method.input_type()), constant(method.output_type()));
-                let (package, service, name) = (file.package(), service.name(), method.name());
+                let request = constant(method.input_type());
+                let response = constant(method.output_type());
+                let package = file.package();
+                let service = service.name();
+                let name = method.name();
                 writeln!(out, "(\"{package}.{service}\", \"{name}\", &{request}, &{response}),")?;
             }
         }
@@ -123,7 +127,8 @@ fn message_table(
     );
     let mut declared: Vec<_> = message.field.iter().collect();
     declared.sort_by_key(|field| field.number());
-    let (mut fields, mut infos) = (String::new(), String::new());
+    let mut fields = String::new();
+    let mut infos = String::new();
     for field in declared {
         let number = field.number();
         let kind = field.r#type().as_str_name();
@@ -145,7 +150,8 @@ fn message_table(
             let oneof = message.oneof_decl[index as usize].name();
             (index, format!("{}.{oneof}", &name[1..]))
         });
-        let (name, json_name) = (field.name(), field.json_name());
+        let name = field.name();
+        let json_name = field.json_name();
         write!(
             infos,
             "FieldInfo {{ name: {name:?}, json_name: {json_name:?}, kind: Kind::{kind}, \

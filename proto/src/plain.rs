@@ -224,7 +224,8 @@ pub(crate) mod tests {
     }
 
     fn agrees_with_prost<M: FastDecodableMessage + Message + HasSchema + PartialEq + Debug>() {
-        let (mut rng, mut plain) = (StdRng::seed_from_u64(1), BTreeSet::new());
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut plain = BTreeSet::new();
         for round in 0..20_000 {
             let mut bytes = random_encoding(&mut rng, M::SCHEMA, 5);
             if round % 2 == 1 && !bytes.is_empty() {

@@ -36,7 +36,8 @@ impl EncodedResponseHeader {
             header.revision as u64,
             header.raft_term,
         ];
-        let (mut bytes, mut length) = ([0; HEADER_FIELD_BYTES], 2);
+        let mut bytes = [0; HEADER_FIELD_BYTES];
+        let mut length = 2;
         for (field, number) in (1..).zip(numbers).filter(|(_, number)| *number != 0) {
             let encoded = &mut bytes[length..][..1 + VARINT_BYTES];
             encoded[0] = field << 3;

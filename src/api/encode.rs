@@ -499,7 +499,8 @@ mod tests {
                 succeeded,
                 responses: vec![ResponseOp { response }],
             };
-            let (ours, mut bytes) = (of(vec![put(None)]).unwrap(), Vec::new());
+            let ours = of(vec![put(None)]).unwrap();
+            let mut bytes = Vec::new();
             ours.encode(&mut bytes);
             assert_eq!(
                 (ours.length(), bytes),

@@ -18,7 +18,8 @@ impl FreeSpaceMeter {
         if Rc::strong_count(&self.in_flight) > 1 {
             return;
         }
-        let (core, in_flight) = (core.clone(), self.in_flight.clone());
+        let core = core.clone();
+        let in_flight = self.in_flight.clone();
         serve::spawn(async move {
             let files = core.settings(|settings| settings.diagnostics.files.clone());
             let write_bytes = serve::run_long(move || files.free_write_bytes()).await;

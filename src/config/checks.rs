@@ -71,7 +71,8 @@ fn relations(raw: &RawConfig) -> Vec<String> {
     check(is_advertised, &|| {
         "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_string()
     });
-    let (heartbeat, election) = (number("heartbeat-interval"), number("election-timeout"));
+    let heartbeat = number("heartbeat-interval");
+    let election = number("election-timeout");
     check(heartbeat > 0, &|| {
         "--heartbeat-interval must be >0 (set to 0ms)".to_string()
     });

@@ -89,7 +89,8 @@ impl Discovery {
     /// Reads the discovery flags. Returns `None` if discovery is not used.
     pub(super) fn from_raw(raw: &RawConfig, has_log: bool) -> Result<Option<Discovery>, ConfigError> {
         let invalid = |message: &str| Err(ConfigError::new(message.to_string()));
-        let (domain, token) = (raw.get("discovery-srv"), raw.get("discovery-token"));
+        let domain = raw.get("discovery-srv");
+        let token = raw.get("discovery-token");
         let endpoints = input::list(raw.get("discovery-endpoints"));
         let set = [
             !raw.get("initial-cluster").is_empty(),

@@ -43,7 +43,8 @@ impl DiagnosticsConfig {
 }
 
 fn audit(raw: &RawConfig) -> Result<Option<AuditConfig>, ConfigError> {
-    let (path, prefixes) = (raw.get("audit-log"), input::prefix_list(raw.get("audit-log-prefixes")));
+    let path = raw.get("audit-log");
+    let prefixes = input::prefix_list(raw.get("audit-log-prefixes"));
     if path.is_empty() {
         return match prefixes.is_empty() {
             true => Ok(None),

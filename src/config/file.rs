@@ -109,7 +109,8 @@ impl ConfigFileReader {
     }
 
     fn entry(&mut self, path: &str, entry: &Entry) {
-        let (line, value) = (entry.line, &*entry.value);
+        let line = entry.line;
+        let value = &*entry.value;
         // An unknown key may only hold an anchor, whose value is read where the alias is.
         let is_template =
             entry.has_anchor && !path.contains("transport") && misspellings::intended_flag(path).is_none();

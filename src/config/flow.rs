@@ -131,10 +131,8 @@ mod tests {
 
     #[test]
     fn rules_parse_in_any_case_and_with_spaces() {
-        let (prefix, user) = (
-            |text: &str| FlowSelector::Prefix(text.into()),
-            FlowSelector::User("Ann".into()),
-        );
+        let prefix = |text: &str| FlowSelector::Prefix(text.into());
+        let user = FlowSelector::User("Ann".into());
         let weights = parse("--flow-weights=/t/*/=2, User:Ann = 100,/a=b/=1").unwrap().weights;
         assert_eq!(
             weights,

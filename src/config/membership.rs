@@ -111,7 +111,8 @@ impl MembershipConfig {
             ));
         }
         if self.max_lag.is_zero() || self.max_lag > MEMBER_LAG_MAX {
-            let (lag, most) = (raw.get("member-max-lag"), MEMBER_LAG_MAX.as_secs());
+            let lag = raw.get("member-max-lag");
+            let most = MEMBER_LAG_MAX.as_secs();
             problems.push(format!(
                 "--member-max-lag must be >0 and at most {most}s (set to {lag})"
             ));

@@ -66,7 +66,8 @@ pub(super) fn intended_flag(name: &str) -> Option<&'static str> {
     let nested = own
         .clone()
         .filter_map(|(_, flag)| Some((names::nested_key(flag)?, flag)));
-    let (folded, words) = (fold(name), sorted_words(name));
+    let folded = fold(name);
+    let words = sorted_words(name);
     let distances = own.chain(nested).chain(SYNONYMS).map(|(spelling, flag)| {
         if sorted_words(spelling) == words {
             (0, flag)

@@ -114,7 +114,8 @@ fn read_environment(
     raw: &mut RawConfig,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> (Vec<EnvironmentVariable>, Vec<MisspeltVariable>) {
-    let (mut variables, mut misspelt) = (Vec::new(), Vec::new());
+    let mut variables = Vec::new();
+    let mut misspelt = Vec::new();
     let mut ignores_root_password = false;
     for (name, value) in environment {
         // Bitnami's scripts define the first and enable authentication themselves. The second asks for an open port.
@@ -381,19 +382,17 @@ mod tests {
 
     #[test]
     fn empty_variables_leave_the_defaults() {
-        let (with, without) = (
-            start(
-                &[],
-                &[
-                    ("ETCD_LOG_LEVEL", ""),
-                    ("ETCD_PRE_VOTE", ""),
-                    ("ETCD_WHAT", ""),
-                    ("ETCD_NAME", ""),
-                ],
-            )
-            .unwrap(),
-            start(&[], &[]).unwrap(),
-        );
+        let with = start(
+            &[],
+            &[
+                ("ETCD_LOG_LEVEL", ""),
+                ("ETCD_PRE_VOTE", ""),
+                ("ETCD_WHAT", ""),
+                ("ETCD_NAME", ""),
+            ],
+        )
+        .unwrap();
+        let without = start(&[], &[]).unwrap();
         assert_eq!(with.warnings, without.warnings);
         for name in ["log-level", "pre-vote", "name"] {
             assert_eq!(with.get(name), without.get(name));

@@ -405,10 +405,8 @@ fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result
 
 fn allowed(raw: &RawConfig, flags: &TlsFlagNames) -> Result<AllowedNames, ConfigError> {
     let names = flags.allowed_names.map(|flag| input::comma_list(raw.get(flag)));
-    let (names, hosts) = (
-        names.unwrap_or_default(),
-        input::comma_list(raw.get(flags.allowed_hosts)),
-    );
+    let names = names.unwrap_or_default();
+    let hosts = input::comma_list(raw.get(flags.allowed_hosts));
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedNames::All),
         (false, true) => Ok(AllowedNames::CommonNames(names)),
@@ -494,7 +492,8 @@ impl TlsProtocolSettings {
 
 fn ciphers(text: &str) -> Result<Vec<&'static str>, ConfigError> {
     let mut supported = Vec::new();
-    let (mut is_limited, names) = (false, input::list(text));
+    let mut is_limited = false;
+    let names = input::list(text);
     for name in &names {
         let name = canonical_cipher_name(name);
         if let Some(known) = CIPHERS.iter().find(|known| **known == name) {

@@ -92,7 +92,8 @@ impl EtcdDatabase {
         let layout = bbolt::File::open(&mut file, &path.display().to_string())?;
         let transaction = files.is_live.then(|| layout.transaction());
         let mut file = CommitReader { file, transaction };
-        let (mut cursor, mut buckets) = (layout.cursor(&layout.root()), BTreeMap::new());
+        let mut cursor = layout.cursor(&layout.root());
+        let mut buckets = BTreeMap::new();
         let mut has_other_buckets = false;
         while let Some(element) = cursor.next(&mut file)? {
             match (
@@ -105,7 +106,8 @@ impl EtcdDatabase {
         }
         // etcd creates its buckets one by one, so an early crash leaves some of them out.
         if has_other_buckets && !buckets.contains_key(names::META) {
-            let (file, bucket) = (path.display().to_string(), names::META);
+            let file = path.display().to_string();
+            let bucket = names::META;
             return Err(EtcdDbImportError::NotEtcd { file, bucket }.into());
         }
         database.layout = Some(layout);

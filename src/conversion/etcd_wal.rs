@@ -100,7 +100,8 @@ impl EtcdWal {
             }
             let file = directories.files.open(&path)?;
             let length = file.length();
-            let (previous_crc, is_last) = (previous.map(|_| wal.end.crc), Some(name) == segments.last());
+            let previous_crc = previous.map(|_| wal.end.crc);
+            let is_last = Some(name) == segments.last();
             let add = |record| wal.add(record).map_err(|error| error.to_string());
             let end = SegmentReader::new(file, length).read(*name, previous_crc, is_last, add);
             wal.end = end.map_err(|error| invalid(&path, error))?;
@@ -224,7 +225,9 @@ impl EtcdWal {
         wal: &Path,
         database: &EtcdDatabase,
     ) -> Result<WalAfterAppliedIndex, ConversionError> {
-        let (applied, commit, name) = (self.applied, self.hard_state.commit, database.path.display());
+        let applied = self.applied;
+        let commit = self.hard_state.commit;
+        let name = database.path.display();
         let identity = (self.identity).ok_or_else(|| invalid(&self.last_path, "the metadata record is missing"))?;
         if let Some(cause) = (applied == 0).then(|| self.incompleteness()).flatten() {
             let problem = format!(

@@ -199,7 +199,8 @@ fn read_log<D: Disk>(
 /// The members and the cluster version in an exported database.
 fn members(staging: &SnapAndWalDirs) -> Result<Members, ConversionError> {
     let database = &staging.database();
-    let (state, mut members) = (EtcdDatabase::open(&staging.files, database)?.state, Members::default());
+    let state = EtcdDatabase::open(&staging.files, database)?.state;
+    let mut members = Members::default();
     state.members.into_values().for_each(|member| members.add(member));
     state.removed.into_iter().for_each(|id| members.remove(id));
     if let Some(version) = state.cluster_version {
@@ -268,7 +269,8 @@ impl<D: Disk> EtcdDatabaseExporter<'_, D> {
     /// Writes the database, without syncing it.
     fn write(&mut self, staging: &SnapAndWalDirs, length: u64, progress: Progress<'_>) -> Result<(), ConversionError> {
         let path = &staging.database();
-        let (mut file, mut written) = (staging.files.create(path)?, 0);
+        let mut file = staging.files.create(path)?;
+        let mut written = 0;
         loop {
             match self.step()? {
                 EtcdDbExportProgress::End => return file.finish(0).map_err(failed("write", path)),

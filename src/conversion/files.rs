@@ -118,7 +118,8 @@ impl Files {
         if self.link(from, to).is_ok() {
             return Ok(());
         }
-        let (mut source, mut copy) = (self.open(from)?, self.create(to)?);
+        let mut source = self.open(from)?;
+        let mut copy = self.create(to)?;
         let copied = io::copy(&mut source, &mut copy).and_then(|_| copy.finish(0));
         copied.map_err(failed("copy etcd's database to", to))?;
         self.sync_file(to)
@@ -259,7 +260,8 @@ impl FileWriter {
 
     /// Gives the first `length` bytes disk blocks, where the file system supports that.
     pub(super) fn allocate(&mut self, length: u64) -> io::Result<()> {
-        let (file, offset) = (self.file.id, 0);
+        let file = self.file.id;
+        let offset = 0;
         match self.file.call(Operation::Allocate { file, offset, length }) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => Ok(()),
             allocated => allocated.map(drop),
@@ -271,7 +273,8 @@ impl FileWriter {
         if self.filled > 0 {
             self.write_pending()?;
         }
-        let (file, length) = (self.file.id, self.written.max(length_min));
+        let file = self.file.id;
+        let length = self.written.max(length_min);
         self.file.call(Operation::Truncate { file, length }).map(drop)
     }
 }

@@ -141,7 +141,8 @@ fn release_preallocated_segment(directories: &SnapAndWalDirs) -> Result<(), Conv
 
 /// Takes the lock that bbolt holds while etcd runs.
 fn lock(directories: &SnapAndWalDirs, timeout: Duration) -> Result<FileLock, ConversionError> {
-    let (path, began) = (directories.database(), Instant::now());
+    let path = directories.database();
+    let began = Instant::now();
     loop {
         // etcd replaces the file when it defragments, so it is opened again each time.
         match directories
@@ -222,7 +223,8 @@ impl EtcdMember {
         let cluster_version = state.cluster_version.max(log.highest_version());
         let newest = cluster_version.max(state.storage_version);
         if let Some(newer) = newest.filter(|version| *version > MinorVersion::ours()) {
-            let (newer, ours) = (newer.short(), MinorVersion::ours().short());
+            let newer = newer.short();
+            let ours = MinorVersion::ours().short();
             let problem = format!("it belongs to etcd {newer}, and ringd reads up to {ours}; downgrade etcd first");
             return Err(invalid(&database.path, problem));
         }
@@ -341,7 +343,8 @@ fn warnings(
     // A running etcd is usually in the middle of a write.
     let is_stopped = !directories.files.is_live;
     if is_stopped && wal.end.torn_bytes > 0 {
-        let (bytes, offset) = (wal.end.torn_bytes, wal.end.offset);
+        let bytes = wal.end.torn_bytes;
+        let offset = wal.end.offset;
         warnings.push(format!(
             "ignored a torn write of {bytes} bytes at offset {offset} of the last WAL segment"
         ));
@@ -381,7 +384,8 @@ fn membership(
     wal: &EtcdWal,
     continuation: &WalAfterAppliedIndex,
 ) -> Result<Membership, ConversionError> {
-    let (state, base) = (&database.state, &continuation.base);
+    let state = &database.state;
+    let base = &continuation.base;
     // From 3.6 on etcd refuses v2 keys, and reads nothing from the v2 store.
     let file = match state.storage_version.is_none() || base.conf_state.is_none() {
         true => snapshot_file::read(directories, base)?,

@@ -110,7 +110,8 @@ impl MembershipSources<'_> {
     /// Takes the effect of the entries that the WAL lacks from the database's `confState`. One that contradicts the log
     /// or the buckets dates from before a restore, and so shows that nothing has changed since.
     fn apply_missing_changes(&self, replayed: &mut ReplayedMembership) {
-        let (database, roles) = (self.database, &self.database.is_learner);
+        let database = self.database;
+        let roles = &self.database.is_learner;
         let is_known = |id| database.members.contains_key(id) || replayed.listed.contains_key(id);
         let is_explained = |id| roles.contains_key(id) || database.removed.contains(id);
         if roles.is_empty() || !roles.keys().all(is_known) || !replayed.listed.keys().all(is_explained) {

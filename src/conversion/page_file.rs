@@ -98,8 +98,11 @@ impl EtcdImportInputs<'_> {
         chunks: SyncSender<Vec<KeyVersionToStore>>,
         progress: Progress<'_>,
     ) -> Result<KeyBucketDecoder, ConversionError> {
-        let (database, mut decoder) = (self.database, KeyBucketDecoder::default());
-        let (mut chunk, mut bytes, mut sent_bytes) = (Vec::new(), 0, 0);
+        let database = self.database;
+        let mut decoder = KeyBucketDecoder::default();
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
+        let mut sent_bytes = 0;
         let send = |chunk| chunks.send(chunk).map_err(|_| ConversionError::Interrupted);
         database.for_each(names::KEY, |key, value| {
             let record = decoder.decode(key, value);
@@ -173,7 +176,8 @@ impl EtcdImportInputs<'_> {
     }
 
     fn encoded_membership(&self) -> bytes::Bytes {
-        let (conf_state, identity) = (self.membership.conf_state(), self.log.identity);
+        let conf_state = self.membership.conf_state();
+        let identity = self.log.identity;
         let owner = Identity {
             cluster_id: identity.cluster_id,
             member_id: identity.node_id,

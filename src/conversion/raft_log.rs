@@ -85,7 +85,8 @@ impl RaftLog {
             commit: self.start.index,
             ..self.hard_state
         };
-        let (mut crc, mut rest) = (0, &self.entries[..]);
+        let mut crc = 0;
+        let mut rest = &self.entries[..];
         for (number, name) in names.iter().enumerate() {
             let next = names.get(number + 1);
             let count = rest.partition_point(|entry| next.is_none_or(|next| entry.index < next.first_index));

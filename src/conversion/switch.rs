@@ -189,7 +189,8 @@ pub(super) fn convert<T, L>(
 /// Gives the new files the owner and mode of the old database, makes them durable, and writes the import or export
 /// plan.
 fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
-    let (files, staging) = (&directories.files, directories.below(CONVERSION_DIRECTORY));
+    let files = &directories.files;
+    let staging = directories.below(CONVERSION_DIRECTORY);
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
     let server = match direction {
         ImportOrExport::Import => saved::OF_ETCD,
@@ -224,7 +225,8 @@ fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<Da
 
 fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
     let files = &directories.files;
-    let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
+    let staging = directories.below(CONVERSION_DIRECTORY);
+    let saved = directories.below(&plan.saved);
     create_subdirectories(directories, &saved)?;
     sync_all(&[directories])?;
     if plan.direction == ImportOrExport::Export {
@@ -239,7 +241,8 @@ fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), C
 /// Saves the old files, moves the converted ones into place and removes the staging directory. Each step is idempotent.
 fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
     let files = &directories.files;
-    let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
+    let staging = directories.below(CONVERSION_DIRECTORY);
+    let saved = directories.below(&plan.saved);
     check_staged_wal(&staging, plan)?;
     // A file may already have moved, before a crash.
     let move_files = |from: &Path, to: &Path, names: &[String]| {

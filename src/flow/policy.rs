@@ -57,7 +57,8 @@ impl FlowPolicy {
 
     /// The flow of a request. The longest weighted prefix that matches `key` replaces its resource prefix.
     pub fn classify(&self, user: &str, key: &[u8]) -> Flow {
-        let (mut user_weight, mut weighted) = (1, None::<(&[u8], u32)>);
+        let mut user_weight = 1;
+        let mut weighted = None::<(&[u8], u32)>;
         for (selector, weight) in &self.config.weights {
             match selector {
                 FlowSelector::User(name) if name == user => user_weight = *weight,
@@ -100,7 +101,8 @@ impl FlowPolicy {
             FlowSelector::User(name) => name == user,
             FlowSelector::Prefix(prefix) => counts_for.is_some_and(|counts_for| counts_for(prefix.as_bytes())),
         });
-        let (now_ns, limit_ns) = (now.as_nanos() as u64, (now + RATE_LIMIT_BURST).as_nanos() as u64);
+        let now_ns = now.as_nanos() as u64;
+        let limit_ns = (now + RATE_LIMIT_BURST).as_nanos() as u64;
         if (matching.clone()).any(|(_, until)| until.load(Ordering::Relaxed) >= limit_ns) {
             return false;
         }

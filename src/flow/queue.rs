@@ -64,7 +64,8 @@ impl<T> FairQueue<T> {
         };
         lane.items.insert(position, (rank, item));
         if lane.items.len() == 1 {
-            let (virtual_time, weight) = (lane.virtual_time, lane.flow.weight);
+            let virtual_time = lane.virtual_time;
+            let weight = lane.flow.weight;
             self.order.push(Reverse((virtual_time, flow.id)));
             self.weights += u64::from(weight);
         }
@@ -96,7 +97,8 @@ impl<T> FairQueue<T> {
 
     /// Records that `flow` was served.
     pub fn charge(&mut self, flow: Flow, cost: u64) {
-        let (lane, time) = (self.lane(flow), cost.div_ceil(flow.weight.into()));
+        let lane = self.lane(flow);
+        let time = cost.div_ceil(flow.weight.into());
         lane.virtual_time += time;
         lane.total_time += time;
         // The clock advances with every charge. Otherwise a steady stream of new flows would hold it back, and starve

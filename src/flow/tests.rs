@@ -200,7 +200,8 @@ impl FloodedLog {
 
     fn arrive_costing(&mut self, flow: Flow, cost: WriteCost) -> Option<Verdict<u64>> {
         self.token += 1;
-        let (write, since) = (self.token, self.now);
+        let write = self.token;
+        let since = self.now;
         let write = PendingWrite {
             id: (0, write),
             write,
@@ -214,7 +215,8 @@ impl FloodedLog {
 
     /// Runs for a second, with `queued` writes waiting. Returns the writes completed, and their longest time in flight.
     fn run(&mut self, queued: usize) -> (u32, Duration) {
-        let (mut completed, mut longest) = (0, Duration::ZERO);
+        let mut completed = 0;
+        let mut longest = Duration::ZERO;
         for step in 0..10_000 {
             self.now += Self::WRITE_TIME;
             self.scheduler.update(self.signals, self.now);
@@ -272,7 +274,8 @@ fn window_is_short_only_while_a_light_flow_writes_on_a_lone_member() {
         assert!(completed > 9000, "{completed}");
         longest
     };
-    let (log, short) = (&mut FloodedLog::new(MS), (MS + WINDOW_LIGHT_QUEUE_DELAY) * 3 / 2);
+    let log = &mut FloodedLog::new(MS);
+    let short = (MS + WINDOW_LIGHT_QUEUE_DELAY) * 3 / 2;
     assert!(longest_beside(log, |log| log.arrive(flow(2))) < short);
     assert!(longest_beside(log, |_| None) > 2 * short);
     log.signals.round_spacing = Some(Duration::ZERO);
@@ -296,8 +299,10 @@ fn window_fills_paced_rounds_beside_a_light_flow() {
 fn flows_that_fit_into_the_headroom_get_only_their_share() {
     for (busy_flows, concurrency) in [(1, 10), (1, 16), (3, 5)] {
         let mut log = FloodedLog::new(MS);
-        let (mut owners, mut verdicts) = (vec![0], Vec::new());
-        let (mut incomplete, mut served) = (vec![0; 1 + busy_flows], vec![0; 1 + busy_flows]);
+        let mut owners = vec![0];
+        let mut verdicts = Vec::new();
+        let mut incomplete = vec![0; 1 + busy_flows];
+        let mut served = vec![0; 1 + busy_flows];
         for _ in 0..1000 {
             // Flow 0 floods. The others send a write for each that completes.
             for (id, incomplete) in incomplete.iter_mut().enumerate().rev() {
@@ -384,7 +389,8 @@ fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_wind
 fn silent_log_takes_two_wal_batches_whatever_the_window_has_learned() {
     let mut log = FloodedLog::new(100 * SECOND);
     log.run(1000);
-    let (admitted, cost) = (log.in_flight.len() as u64, CALL_COST_BYTES + 10_000);
+    let admitted = log.in_flight.len() as u64;
+    let cost = CALL_COST_BYTES + 10_000;
     assert_eq!(admitted, WINDOW_SILENCE_BYTES_MAX.div_ceil(cost));
 }
 
@@ -516,7 +522,8 @@ fn backpressure_pauses_only_heavy_flows_and_refuses_them_only_if_the_log_stays_s
 fn urgency_is_bounded_for_each_flow_and_for_all() {
     let mut backlog = WriteBacklog::<()>::new(WriteLimits { count: 400, ..LIMITS });
     let mut add_urgent = |flow| {
-        let (bytes, is_urgent) = (0, true);
+        let bytes = 0;
+        let is_urgent = true;
         let fits = |_: &usize| {
             let fits = backlog.may_be_urgent(flow, bytes);
             fits.then(|| backlog.add(BacklogShare { flow, bytes, is_urgent }, SECOND))
@@ -545,7 +552,8 @@ fn lost_writes_do_not_hold_the_window() {
 
 #[test]
 fn backpressure_follows_weights_and_refuses_far_above_its_limit() {
-    let (light, heavy) = (flow(1), Flow { id: 2, weight: 10 });
+    let light = flow(1);
+    let heavy = Flow { id: 2, weight: 10 };
     let mut backlog = WriteBacklog::new(LIMITS);
     (0..100).for_each(|number| {
         backlog.add(

@@ -192,7 +192,8 @@ impl<T> WriteScheduler<T> {
             self.reason = WaitReason::Wal;
             return None;
         }
-        let (now, throttled) = (self.now, self.throttle.reason());
+        let now = self.now;
+        let throttled = self.throttle.reason();
         let popped = (self.queue)
             .pop_if(|write| throttled.is_none() || self.throttle.is_overdue(now.saturating_sub(write.since)));
         let Some((flow, mut write)) = popped else {
@@ -236,7 +237,8 @@ impl<T> WriteScheduler<T> {
             time: now.saturating_sub(write.since),
             reason: self.reason,
         };
-        let (cost, stored_bytes) = (write.total_cost(), write.cost.stored_bytes);
+        let cost = write.total_cost();
+        let stored_bytes = write.cost.stored_bytes;
         if self.in_flight_cost == 0 {
             self.progressed_at = now;
         }
@@ -271,7 +273,8 @@ impl<T> WriteScheduler<T> {
 
     /// Removes the queued writes that would hardly complete in time, to be refused. Call it periodically.
     pub fn take_late(&mut self) -> Vec<T> {
-        let (latency, now) = (self.window.expected_latency(), self.now);
+        let latency = self.window.expected_latency();
+        let now = self.now;
         // A write that was lost, or that a snapshot contains, ends only when it times out. It must not hold the window.
         // While apply is busy, a write may merely be slow, and releasing it would admit more than apply completes.
         for write in self.in_flight.values_mut().filter(|_| !self.is_applying) {

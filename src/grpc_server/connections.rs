@@ -339,7 +339,8 @@ impl<H: RequestHandler> Connections<H> {
                 let flushed = driver.flush(slot, &mut any_events);
                 driver.net.recount(slot);
                 if let SocketFlushOutcome::Blocked(buffer, sent) = flushed {
-                    let (key, stream) = (driver.net.key_of(slot), driver.net.connections[slot].stream.clone());
+                    let key = driver.net.key_of(slot);
+                    let stream = driver.net.connections[slot].stream.clone();
                     serve::spawn(self.clone().write(key, stream, buffer, sent));
                 }
                 driver.hand_off(slot);

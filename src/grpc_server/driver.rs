@@ -187,7 +187,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     /// are not starved; the rest follows in the next loop iteration. Returns whether there were any events.
     fn pump(&mut self, slot: usize) -> bool {
         let usage = self.net.connections[slot].counted;
-        let (assembly_max, queue_max) = (uploads::hard_limit(&self.net, slot), self.net.memory.queue_max(usage));
+        let assembly_max = uploads::hard_limit(&self.net, slot);
+        let queue_max = self.net.memory.queue_max(usage);
         if let ConnectionProtocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.set_assembly_max(assembly_max);
             grpc.http().set_queue_max(queue_max);
@@ -340,7 +341,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 return self.after_flush(slot);
             }
             self.net.statistics.sends += 1;
-            let (stream, length) = (&self.net.connections[slot].stream, output.len() + shared.length());
+            let stream = &self.net.connections[slot].stream;
+            let length = output.len() + shared.length();
             let result = match shared.length() {
                 0 => stream.try_write(&output),
                 _ => stream.try_write_vectored(&mut shared.slices(&output)),
@@ -652,7 +654,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             };
             let net = &self.net;
             let Some(tag) = net.tag(call) else { continue };
-            let (has_memory, has_window) = (net.may_produce(call), net.own_capacity(call) > 0);
+            let has_memory = net.may_produce(call);
+            let has_window = net.own_capacity(call) > 0;
             if has_window && has_memory {
                 self.handler.writable(&mut self.net, call, tag);
                 woken = true;

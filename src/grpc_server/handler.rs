@@ -21,7 +21,7 @@ pub trait RequestHandler: 'static {
 
     /// Copies into `head` the per-call data that a nested in-process call inherits from the open call `parent`.
     fn inherit(&self, head: &mut Self::Head, parent: Call, tag: u64) {
-        let (_, _, _) = (head, parent, tag);
+        let _ = (head, parent, tag);
     }
 
     /// A call started. The returned tag, typically a key into the handler's own table, is passed with every later event
@@ -51,7 +51,7 @@ pub trait RequestHandler: 'static {
     /// A plain HTTP request arrived, with a body of at most `ConnectionOptions::max_body` bytes. Respond through
     /// [`Net`].
     fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
-        let (_, _) = (request, body);
+        let _ = (request, body);
         let fields = [("Content-Type", "text/plain; charset=utf-8")];
         // If the peer has disconnected, `http_gone` reports that.
         let _ = net.respond(exchange, 404, &fields, b"404 page not found\n");
@@ -66,7 +66,7 @@ pub trait RequestHandler: 'static {
 
     /// Whether the handler wants to own the connection for this HTTP/1.1 request. If so, `take_over` receives it.
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
-        let (_, _) = (listener, request);
+        let _ = (listener, request);
         false
     }
 
@@ -79,7 +79,7 @@ pub trait RequestHandler: 'static {
         connection: http1::Connection,
         request: http1::Request,
     ) {
-        let (_, _, _) = (listener, connection, request);
+        let _ = (listener, connection, request);
         stream.shutdown(Shutdown::Both);
     }
 
@@ -91,7 +91,7 @@ pub trait RequestHandler: 'static {
 
     /// Whether large requests must wait, because the handler lacks space once `arriving` more bytes have reached it.
     fn defers_uploads(&self, arriving: usize, now: Duration) -> bool {
-        let (_, _) = (arriving, now);
+        let _ = (arriving, now);
         false
     }
 
@@ -102,12 +102,12 @@ pub trait RequestHandler: 'static {
 
     /// Reading from a connection has stopped until its upload's turn, or that wait is over.
     fn set_upload_parked(&mut self, connection: ConnectionKey, is_parked: bool, now: Duration) {
-        let (_, _, _) = (connection, is_parked, now);
+        let _ = (connection, is_parked, now);
     }
 
     /// The client of a plain HTTP request has disconnected. No response can be sent; drop the request's state.
     fn http_gone(&mut self, net: &mut Net, exchange: HttpExchangeId) {
-        let (_, _) = (net, exchange);
+        let _ = (net, exchange);
     }
 
     /// Called once per event loop iteration, after all runnable tasks: the time to send batched work to other threads.

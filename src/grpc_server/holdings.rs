@@ -188,7 +188,8 @@ mod tests {
     fn flood_on_one_core_leaves_room_for_ordinary_connections_on_all() {
         let pool = Pool::new(PoolBounds::fixed(|_| 64 * MIB));
         let [first, second] = [(); 2].map(|()| CoreHoldings::new(&pool, 2));
-        let (flood, ordinary) = (Holdings::new(&first), Holdings::new(&second));
+        let flood = Holdings::new(&first);
+        let ordinary = Holdings::new(&second);
         let mut large = flood.charge(49 * MIB);
         assert_eq!(first.excess(), 0);
         let mut small = ordinary.charge(MIB);

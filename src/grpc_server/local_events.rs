@@ -63,7 +63,8 @@ pub(super) fn message<H: RequestHandler>(
     let Some(local) = driver.net.local(call).filter(|local| local.is_open()) else {
         return true;
     };
-    let (is_paused, tag) = (local.is_paused, local.tag);
+    let is_paused = local.is_paused;
+    let tag = local.tag;
     if !is_paused {
         driver
             .handler

@@ -32,12 +32,14 @@ pub(super) fn tolerates_pauses(net: &Net) -> bool {
 /// The slots of the connections to close now, and the bytes that each holds.
 pub(super) fn to_close(net: &mut Net, now: Duration) -> Vec<(usize, usize)> {
     let max = net.memory.limits().responses;
-    let (kept_max, committed) = (max - max / NET_UNSTALLED_PART, net.memory.committed());
+    let kept_max = max - max / NET_UNSTALLED_PART;
+    let committed = net.memory.committed();
     if committed <= kept_max {
         return Vec::new();
     }
     let (mut endless, mut ordinary): (Vec<_>, Vec<_>) = find(net, now).partition(|stalled| stalled.has_endless);
-    let (mut closed, mut freed) = (Vec::new(), 0);
+    let mut closed = Vec::new();
+    let mut freed = 0;
     ordinary.sort_unstable_by_key(|stalled| Reverse(stalled.waited));
     for stalled in ordinary {
         if net.memory.used.responses <= max + freed {

@@ -53,7 +53,8 @@ struct UploadTurn {
 impl UploadQueue {
     /// Queues a connection if its large requests have to wait.
     pub(super) fn check(&mut self, net: &mut Net, handler: &mut impl RequestHandler, slot: usize) {
-        let (key, now) = (net.key_of(slot), net.now());
+        let key = net.key_of(slot);
+        let now = net.now();
         let connection = &mut net.connections[slot];
         if connection.upload != UploadState::Free {
             return;
@@ -231,7 +232,8 @@ fn grant(net: &mut Net, slot: usize) -> bool {
 
 /// Whether what a connection has added in its turn may stay afterwards.
 fn may_keep_overdraft(net: &mut Net, slot: usize) -> bool {
-    let (connection, memory) = (&mut net.connections[slot], &net.memory);
+    let connection = &mut net.connections[slot];
+    let memory = &net.memory;
     let streams = connection.protocol.http2().map_or(0, |http| http.stream_count());
     // A busy client always has the first parts of its waiting messages here.
     let first_parts = UPLOAD_BYTES_MIN + streams * HTTP_THROTTLED_WINDOW as usize;

@@ -298,7 +298,8 @@ mod tests {
     fn full_index_and_all_floors_fit_the_budget() {
         for mebibytes in (64..8192).step_by(16).chain([12 << 10, 1 << 20]) {
             let budget = MemoryBudget::new(mebibytes << 20, REQUEST);
-            let (limits, index) = (budget.log_core, budget.ceiling(Class::Index));
+            let limits = budget.log_core;
+            let index = budget.ceiling(Class::Index);
             let floors: usize = Class::ALL.map(|class| limits.pool.of(class).floor).iter().sum();
             let (checkpoint_at, unstored_max) = limits.write_limits(index);
             let writes = 2 * unstored_max as usize + limits.pending_max;

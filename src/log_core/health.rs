@@ -173,7 +173,8 @@ impl Health {
         now: Duration,
     ) -> bool {
         let states = self.states(cx);
-        let (node, members) = (cx.replica.node(), cx.state.members());
+        let node = cx.replica.node();
+        let members = cx.state.members();
         self.repair
             .self_repair_mut()
             .withholds(message, states, node, members, peers, now)
@@ -271,7 +272,8 @@ impl Health {
         let EntryIndexAndTerm { index, term } = received.position;
         let is_withheld = self.withholds(cx, &received.message, connected, now);
         let repairs = self.repair.self_repair().is_repaired_by(index);
-        let (node, members) = (cx.replica.node(), cx.state.members());
+        let node = cx.replica.node();
+        let members = cx.state.members();
         let is_known = !repairs && (index <= node.commit_index() || node.term_at(index) == Some(term));
         let facts = SnapshotFacts {
             is_excluded,

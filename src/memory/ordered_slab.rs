@@ -109,7 +109,8 @@ mod tests {
         fn behaves_like_a_map_that_fills_its_lowest_vacant_key(
             removals in prop::collection::vec(prop::option::weighted(0.4, 0..200usize), 0..600),
         ) {
-            let (mut slab, mut model) = (OrderedSlab::default(), BTreeMap::new());
+            let mut slab = OrderedSlab::default();
+            let mut model = BTreeMap::new();
             for (value, removal) in removals.into_iter().enumerate() {
                 if let Some(key) = removal {
                     prop_assert_eq!(slab.get(key), model.get(&key));

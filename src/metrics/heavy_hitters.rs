@@ -42,7 +42,8 @@ impl<V: WeightedTableRow> HeavyHitters<V> {
 
     /// The row of `name`, which is created if necessary. Call [`Self::reserve`] first.
     pub fn row(&mut self, name: &[u8]) -> &mut V {
-        let (_, row) = (self.rows.raw_entry_mut().from_key(name)).or_insert_with(|| (name.into(), V::default()));
+        let entry = self.rows.raw_entry_mut().from_key(name);
+        let (_, row) = entry.or_insert_with(|| (name.into(), V::default()));
         row
     }
 
@@ -64,7 +65,8 @@ mod tests {
 
     #[test]
     fn late_heavy_name_survives_a_flood_and_nothing_is_lost() {
-        let (mut table, mut evicted) = (HeavyHitters::<u64>::new(16), 0);
+        let mut table = HeavyHitters::<u64>::new(16);
+        let mut evicted = 0;
         for number in 0..10_000u32 {
             let is_heavy = number >= 5000 && number % 2 == 0;
             let name = if is_heavy { u32::MAX } else { number };

@@ -36,7 +36,8 @@ fn bound_of(bucket: usize) -> u64 {
     if bucket < FINE {
         return bucket as u64 + 1;
     }
-    let (shift, fine) = (bucket / FINE - 1, bucket % FINE);
+    let shift = bucket / FINE - 1;
+    let fine = bucket % FINE;
     ((FINE + fine + 1) as u64) << shift
 }
 
@@ -113,7 +114,8 @@ impl MergedLatencyHistogram {
     }
 
     fn buckets(&self, is_exported: impl Fn(u64) -> bool) -> Buckets {
-        let (mut cumulative, mut count) = (Vec::new(), 0);
+        let mut cumulative = Vec::new();
+        let mut count = 0;
         for bucket in 0..BOUNDED {
             count += self.counts[bucket];
             let units = bound_of(bucket);

@@ -35,7 +35,9 @@ impl ProcessStats {
     /// per descriptor.
     pub fn read() -> ProcessStats {
         let file = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-        let (stat, status, limits) = (file("stat"), file("status"), file("limits"));
+        let stat = file("stat");
+        let status = file("status");
+        let limits = file("limits");
         // The command name may contain anything. Field 3 starts after its last closing parenthesis.
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok()).unwrap_or(0.0);

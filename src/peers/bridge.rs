@@ -184,7 +184,9 @@ impl RaftTransportBridge {
     }
 
     fn send_snapshot(&self, message: Message, export: EtcdDbExporter) {
-        let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
+        let transport = self.transport.clone();
+        let link = self.link.clone();
+        let path = self.page_file.clone();
         serve::spawn(async move {
             match PageFileReader::open(&path).await {
                 Ok((file, _)) => {

@@ -107,7 +107,8 @@ impl AcceptorThread {
     ) -> io::Result<AcceptorThread> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
         let control = Arc::<AcceptorFlags>::default();
-        let (thread_control, thread_doorbell) = (control.clone(), doorbell.clone());
+        let thread_control = control.clone();
+        let thread_doorbell = doorbell.clone();
         let accept = move || accept_until(&thread_control, &listeners, &mut targets, &thread_doorbell);
         let thread = thread::Builder::new().name("accept".to_string()).spawn(accept)?;
         Ok(AcceptorThread {
@@ -347,7 +348,8 @@ mod tests {
 
     #[test]
     fn warnings_are_rate_limited() {
-        let (mut warnings, begin) = (WarningRateLimiter::default(), Instant::now());
+        let mut warnings = WarningRateLimiter::default();
+        let begin = Instant::now();
         let due = (0..600).filter(|at| warnings.is_due(begin + *at * Duration::from_millis(50)));
         assert_eq!(due.count(), 3, "in 30 seconds");
     }

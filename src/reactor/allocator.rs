@@ -156,7 +156,9 @@ mod tests {
 
     #[test]
     fn end_of_a_burst_is_reported_once() {
-        let (mut bursts, mut bytes, mut now) = (WorkBurstEndDetector::new(BURST_BYTES), 0, Duration::ZERO);
+        let mut bursts = WorkBurstEndDetector::new(BURST_BYTES);
+        let mut bytes = 0;
+        let mut now = Duration::ZERO;
         let mut poll = |worked: u64| {
             now += BURST_POLL_INTERVAL;
             bytes += worked;

@@ -137,7 +137,8 @@ mod tests {
         let held = std::net::TcpStream::connect(other.local_addr().unwrap()).unwrap();
         let dead = held.local_addr().unwrap();
         let addresses = [dead.into(), listener.local_addr().unwrap().into()];
-        let (dial_timeout, deadline) = (Duration::from_secs(60), Instant::now() + Duration::from_secs(60));
+        let dial_timeout = Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_secs(60);
         let mut connection = DeadlineSocket::connect(&addresses, dial_timeout, deadline).unwrap();
         connection.write_all(b"hello").unwrap();
         let mut hello = [0; 5];

@@ -150,7 +150,9 @@ mod tests {
         let doorbells = [Doorbell::new("left").unwrap(), Doorbell::new("right").unwrap()];
         let turn = Arc::new(AtomicUsize::new(0));
         let player = |side: usize| {
-            let (mine, other, turn) = (doorbells[side].clone(), doorbells[1 - side].clone(), turn.clone());
+            let mine = doorbells[side].clone();
+            let other = doorbells[1 - side].clone();
+            let turn = turn.clone();
             thread::spawn(move || {
                 for round in 0..ROUNDS {
                     let expected = 2 * round + side;

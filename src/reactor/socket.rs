@@ -217,8 +217,10 @@ pub(super) fn stagger(timeout: Duration, count: usize) -> Duration {
 /// the next one. Blocks until `deadline` at the latest.
 pub fn connect_any(addresses: &[SockAddr], deadline: Instant) -> io::Result<Socket> {
     let delay = stagger(deadline.saturating_duration_since(Instant::now()), addresses.len());
-    let (mut addresses, mut in_flight) = (addresses.iter(), Vec::<Socket>::new());
-    let (mut next, mut last) = (Instant::now(), io::Error::from(io::ErrorKind::NotFound));
+    let mut addresses = addresses.iter();
+    let mut in_flight = Vec::<Socket>::new();
+    let mut next = Instant::now();
+    let mut last = io::Error::from(io::ErrorKind::NotFound);
     while addresses.len() > 0 || !in_flight.is_empty() {
         let now = Instant::now();
         if now >= deadline {

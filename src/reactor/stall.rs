@@ -45,7 +45,8 @@ pub(super) fn report(waited: Duration, resource: &dyn Display) {
     }
     let waited = since_resume(waited);
     REPORTED.fetch_add(1, Ordering::Relaxed);
-    let (now, last) = (now_ns(), LAST_REPORT_NS.load(Ordering::Relaxed));
+    let now = now_ns();
+    let last = LAST_REPORT_NS.load(Ordering::Relaxed);
     let interval_ns = 1_000_000_000 / STALL_REPORTS_PER_SECOND;
     if last != 0 && now.saturating_sub(last) < interval_ns {
         return;

@@ -41,7 +41,8 @@ impl AuditLog {
         // Renaming a device, a pipe or a link such as /dev/stdout would not rotate anything.
         let is_special = fs::symlink_metadata(&config.path).is_ok_and(|metadata| !metadata.is_file());
         let file = LogFile::open(&config.path, Some(config.rotation).filter(|_| !is_special))?;
-        let (doorbell, counters) = (Doorbell::new("audit")?, Arc::<AuditCounters>::default());
+        let doorbell = Doorbell::new("audit")?;
+        let counters = Arc::<AuditCounters>::default();
         let mailboxes = cores.iter().map(|core| mailbox([AUDIT_MAILBOX], &doorbell, core));
         let (senders, records): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let auditor = |sender| Auditor::new(sender, counters.clone(), config.prefixes.clone());
@@ -123,7 +124,9 @@ impl AuditWriter {
 
     /// Writes a batch of audit records, taking from each thread's queue in turn. Returns whether there were any.
     fn write_batch(&mut self, is_last: bool) -> bool {
-        let (mut batch, mut excess, mut line) = (AuditLines::default(), AuditLines::default(), String::new());
+        let mut batch = AuditLines::default();
+        let mut excess = AuditLines::default();
+        let mut line = String::new();
         let mut has_more = true;
         while has_more && batch.text.len() + excess.text.len() < AUDIT_BATCH_BYTES {
             has_more = false;

@@ -68,7 +68,8 @@ impl MemberBootstrapPlan {
             return join(config, client);
         }
         if config.bootstrap.discovery.is_none() {
-            let (cluster, advertised) = (&config.bootstrap.initial_cluster, &config.member.advertise_peer_urls);
+            let cluster = &config.bootstrap.initial_cluster;
+            let advertised = &config.member.advertise_peer_urls;
             retry_unresolved(|resolve| cluster.check_addresses(&config.member.name, advertised, resolve))?;
         }
         let initial_members = initial_members(
@@ -279,7 +280,8 @@ fn query_concurrently<A: Send + 'static, T: Send + 'static>(
 ) -> Vec<(A, T)> {
     let (sender, results) = mpsc::channel();
     for (number, one) in targets.enumerate() {
-        let (sender, query) = (sender.clone(), query.clone());
+        let sender = sender.clone();
+        let query = query.clone();
         std::thread::spawn(move || {
             let result = query(&one);
             let _ = sender.send((number, one, result));
@@ -308,7 +310,8 @@ fn fetch_member_lists(
     client: &StartupClient,
     timeout: Duration,
 ) -> Vec<(String, Result<MemberList, PeerQueryError>)> {
-    let (cluster, client) = (&config.bootstrap.initial_cluster, client.clone());
+    let cluster = &config.bootstrap.initial_cluster;
+    let client = client.clone();
     // Keep waiting if a peer has not yet applied the addition of this member.
     let is_current = |list: &MemberList| list.members.len() == cluster.members.len();
     query_concurrently(

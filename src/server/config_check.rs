@@ -116,7 +116,8 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
 
 /// Refuses etcd's database if its WAL is missing.
 fn check_no_wal_is_needed(config: &Config) -> Result<(), ServerError> {
-    let (data, wal) = (&config.directories.data, &config.directories.wal);
+    let data = &config.directories.data;
+    let wal = &config.directories.wal;
     let directories = SnapAndWalDirs::new(OsFileSystem, data, wal);
     if directories.needs_import().unwrap_or(false) {
         let compression = MemoryBudget::of(config).compression(&config.compression);

@@ -420,7 +420,9 @@ async fn dispatch_replies(
     serving: &AtomicUsize,
 ) {
     let handle = CoreHandle::new(connections);
-    let (mut stopping, mut is_closed, mut leader) = (false, false, 0);
+    let mut stopping = false;
+    let mut is_closed = false;
+    let mut leader = 0;
     loop {
         connections.with(|core, net| {
             while let Some(reply) = replies.pop() {

@@ -140,7 +140,8 @@ impl LogFormat {
         let caller = format!("{}:{}", short_path(metadata.file()), metadata.line().unwrap_or(0));
         let LogEventFields { message, members, .. } = fields;
         if self.json {
-            let (caller, message) = (quoted(&caller), quoted(message));
+            let caller = quoted(&caller);
+            let message = quoted(message);
             write!(
                 out,
                 r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#

@@ -67,7 +67,8 @@ fn socket_specs(listeners: &ListenerConfig) -> Vec<ListenSocketSpec<'_>> {
     let mut specs: Vec<ListenSocketSpec<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
         for url in urls {
-            let (address, uses_tls) = (&url.address, url.uses_tls());
+            let address = &url.address;
+            let uses_tls = url.uses_tls();
             let same = specs
                 .iter_mut()
                 .find(|other| other.flag == flag && other.address == address);

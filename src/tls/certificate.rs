@@ -110,7 +110,9 @@ impl Certificate {
 }
 
 fn extensions(certificate: &X509Certificate<'_>) -> Result<(SubjectAltNames, Extensions), MalformedCertificate> {
-    let (mut names, mut extensions, mut seen) = (SubjectAltNames::default(), Extensions::default(), HashSet::new());
+    let mut names = SubjectAltNames::default();
+    let mut extensions = Extensions::default();
+    let mut seen = HashSet::new();
     // Only X.509 version 3 has extensions; Go does not read those of other versions.
     for extension in certificate.extensions().iter().filter(|_| certificate.version().0 == 2) {
         let oid = &extension.oid;

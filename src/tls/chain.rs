@@ -113,7 +113,9 @@ impl<'a> ChainSearch<'a> {
     /// Runs the checks that apply to every certificate of a chain, including the root.
     fn check_certificate(&self, certificate: &Certificate) -> Result<(), CertificateError> {
         let unix = |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.max(0).unsigned_abs()));
-        let (time, start, end) = (unix(self.now), *certificate.valid.start(), *certificate.valid.end());
+        let time = unix(self.now);
+        let start = *certificate.valid.start();
+        let end = *certificate.valid.end();
         if certificate.extensions.has_unhandled_critical {
             Err(CertificateError::UnhandledCriticalExtension)
         } else if self.now < start {

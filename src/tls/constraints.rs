@@ -61,7 +61,8 @@ impl NameConstraints {
     /// Whether the permitted and excluded subtrees allow a name. The second argument of `matches` is whether the
     /// subtree is an excluded one.
     fn allows<T>(&self, kind: fn(&ConstraintSubtrees) -> &Vec<T>, matches: impl Fn(&T, bool) -> bool) -> bool {
-        let (permitted, excluded) = (kind(&self.permitted), kind(&self.excluded));
+        let permitted = kind(&self.permitted);
+        let excluded = kind(&self.excluded);
         (permitted.is_empty() || permitted.iter().any(|subtree| matches(subtree, false)))
             && !excluded.iter().any(|subtree| matches(subtree, true))
     }

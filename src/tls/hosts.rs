@@ -71,7 +71,8 @@ impl CertificateHostsToResolve {
         address: IpAddr,
     ) -> Result<Option<CertificateHostsToResolve>, ClientAddressError> {
         let certificate = Certificate::parse(leaf)?;
-        let (hosts, addresses) = (certificate.names.hosts.clone(), certificate.names.addresses.clone());
+        let hosts = certificate.names.hosts.clone();
+        let addresses = certificate.names.addresses.clone();
         if hosts.is_empty() && addresses.is_empty() || addresses.iter().any(|named| named.to_canonical() == address) {
             return Ok(None);
         }

@@ -12,7 +12,8 @@ use x509_parser::revocation_list::CertificateRevocationList;
 /// Loads a certificate chain and its key from two files, which may be the same. The leaf is the certificate that
 /// matches the key, wherever it is in the file; the others follow in issuer order.
 pub(super) fn certified_key(files: &[LoadedTlsFile]) -> Result<CertifiedKey, TlsError> {
-    let (certificate_file, key_file) = (&files[0], &files[1]);
+    let certificate_file = &files[0];
+    let key_file = &files[1];
     let key = any_supported_type(&key_file.key()?)
         .map_err(|error| key_file.error(format!("unsupported private key: {error}")))?;
     let mut remaining = Vec::new();

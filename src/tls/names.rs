@@ -58,7 +58,8 @@ fn consists_of(text: &str, symbols: &str) -> bool {
 /// The unquoted local part and the domain of an RFC 2821 mailbox.
 pub(super) fn mailbox(text: &str) -> Option<(String, &str)> {
     let is_quoted = text.starts_with('"');
-    let (mut local, mut chars) = (String::new(), text[usize::from(is_quoted)..].chars());
+    let mut local = String::new();
+    let mut chars = text[usize::from(is_quoted)..].chars();
     let domain = loop {
         let char = match (chars.next()?, is_quoted) {
             ('"', true) => break chars.as_str().strip_prefix('@')?,

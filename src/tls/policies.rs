@@ -26,7 +26,9 @@ type PolicyTreeLevel<'a> = BTreeMap<&'a [u8], BTreeSet<&'a [u8]>>;
 /// Checks a chain that begins below the root and ends with the leaf: the policies of each certificate, and whether it
 /// is self-issued.
 pub(super) fn are_valid(chain: &[(&CertificatePolicies, bool)]) -> bool {
-    let (mut explicit, mut mapping, mut any) = (usize::MAX, usize::MAX, usize::MAX);
+    let mut explicit = usize::MAX;
+    let mut mapping = usize::MAX;
+    let mut any = usize::MAX;
     let mut level = Some(PolicyTreeLevel::from([(ANY, BTreeSet::from([ANY]))]));
     for (number, (policies, is_self_issued)) in chain.iter().enumerate() {
         let is_leaf = number + 1 == chain.len();

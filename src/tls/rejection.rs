@@ -107,7 +107,8 @@ struct LogRateLimitWindow {
 impl HandshakeRejectionLog {
     pub(super) fn log(&self, endpoint: &str, address: Option<SocketAddr>, error: &io::Error) {
         use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-        let (remote, reason) = (address.map(|address| address.to_string()), error.to_string());
+        let remote = address.map(|address| address.to_string());
+        let reason = error.to_string();
         // TCP probes and cancelled dials are normal, so they are logged only at debug level.
         if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
             return tracing::debug!(
@@ -157,7 +158,8 @@ mod tests {
 
     #[test]
     fn repeated_and_excess_rejections_are_counted_and_logged_in_the_next_window() {
-        let (mut window, now) = (LogRateLimitWindow::default(), Instant::now());
+        let mut window = LogRateLimitWindow::default();
+        let now = Instant::now();
         let address = |last: usize| Some(IpAddr::from([127, 0, 0, last as u8]));
         assert_eq!(window.admit(now, address(0), "expired"), Some(0));
         assert_eq!(window.admit(now, address(0), "expired"), None);

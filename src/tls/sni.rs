@@ -58,10 +58,8 @@ fn find_extension(message: &[u8], kind: [u8; 2]) -> Option<Range<usize>> {
     let list = [1, 2, 1]
         .into_iter()
         .try_fold(4 + 2 + 32, |at, width| end_of_field(message, at, width))?;
-    let (mut at, end) = (
-        list + 2,
-        end_of_field(message, list, 2)?.min(end_of_field(message, 1, 3)?),
-    );
+    let mut at = list + 2;
+    let end = end_of_field(message, list, 2)?.min(end_of_field(message, 1, 3)?);
     while at < end {
         let next = end_of_field(message, at + 2, 2)?;
         if message[at..at + 2] == kind {

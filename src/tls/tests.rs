@@ -105,7 +105,8 @@ fn pass(from: &mut rustls::Connection, to: &mut rustls::Connection) -> Result<()
 
 /// Runs a handshake. Returns whether it resumed an earlier session.
 fn handshake(client: ClientConnection, server: ServerConnection) -> Result<bool, rustls::Error> {
-    let (mut client, mut server) = (client.into(), server.into());
+    let mut client = client.into();
+    let mut server = server.into();
     for _ in 0..4 {
         pass(&mut client, &mut server)?;
         pass(&mut server, &mut client)?;
@@ -131,11 +132,13 @@ fn connect(client: &TlsContext, server: &Arc<TlsContext>) -> Result<bool, rustls
 fn changed_files_are_reloaded_once_valid() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (first, second) = (TestCa::new(path, "first"), TestCa::new(path, "second"));
+    let first = TestCa::new(path, "first");
+    let second = TestCa::new(path, "second");
     first.write("ca", &first.pem);
     first.sign("server", 1);
     first.sign("client", 2);
-    let (server, client) = (open(path, "server", &[]), open(path, "client", &[]));
+    let server = open(path, "server", &[]);
+    let client = open(path, "client", &[]);
     assert_eq!(connect(&client, &server), Ok(false));
     assert_eq!(connect(&client, &server), Ok(true));
     // While the CA file is invalid, the previous CA stays in use.

@@ -55,7 +55,8 @@ mod tests {
     #[test]
     fn varints_of_every_length_match_prost() {
         for value in (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits, u64::MAX >> bits]) {
-            let (mut ours, mut prosts) = (Vec::new(), Vec::new());
+            let mut ours = Vec::new();
+            let mut prosts = Vec::new();
             put_varint(&mut ours, value);
             encode_varint(value, &mut prosts);
             assert_eq!((&ours, varint_length(value)), (&prosts, prosts.len()));
@@ -71,7 +72,8 @@ mod tests {
             rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..3),
         ) {
             let bytes = [continuation, rest].concat();
-            let (mut ours, mut prosts) = (&bytes[..], &bytes[..]);
+            let mut ours = &bytes[..];
+            let mut prosts = &bytes[..];
             let taken = take_varint(&mut ours).map(|value| (value, ours));
             prop_assert_eq!(taken, decode_varint(&mut prosts).ok().map(|value| (value, prosts)));
         }

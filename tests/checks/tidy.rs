@@ -22,6 +22,11 @@ const SYNONYMS: &[(&str, &str)] = &[
     (concat!("watch ", "dispatcher"), "watch hub"),
 ];
 
+/// Whether the line binds the values of a tuple that it has just built.
+fn packs_bindings(line: &str) -> bool {
+    line.trim_start().starts_with("let (") && line.contains(") = (") && (line.ends_with(");") || line.ends_with('('))
+}
+
 fn problems(source: &RustSourceFile) -> Vec<String> {
     let mut problems = Vec::new();
     if !source.text.starts_with("//!") {
@@ -34,6 +39,9 @@ fn problems(source: &RustSourceFile) -> Vec<String> {
         }
         if let Some((synonym, term)) = SYNONYMS.iter().find(|(synonym, _)| line.contains(synonym)) {
             problems.push(format!("{}:{number}: write {term}, not {synonym}", source.path));
+        }
+        if source.path.starts_with("src/") && packs_bindings(line) {
+            problems.push(format!("{}:{number}: write one binding a line", source.path));
         }
         if line.chars().count() > COLUMNS_MAX {
             problems.push(format!("{}:{number}: longer than {COLUMNS_MAX} columns", source.path));
@@ -53,6 +61,11 @@ fn sources_are_tidy() {
 fn planted_problems_are_found() {
     let text = format!("// {} {}\n{}\n", MARKERS[0], SYNONYMS[0].0, "/".repeat(COLUMNS_MAX + 1));
     assert_eq!(problems(&RustSourceFile::new("a.rs", &text)).len(), 4);
+    let bindings = "//! A.\nlet (a, b) = (1, 2);\nlet (c, d) = pair();\n";
+    assert_eq!(
+        problems(&RustSourceFile::new("src/a.rs", bindings)),
+        ["src/a.rs:2: write one binding a line"]
+    );
 }
 
 /// The debug assertions that cite a safety rule, in their text or in the comment above, and do not say why they are too

@@ -81,7 +81,8 @@ impl<'a> Reader<'a> {
             return Err(self.unexpected());
         }
         self.at += 1;
-        let (mut seen, mut chosen) = (0u64, 0u64);
+        let mut seen = 0u64;
+        let mut chosen = 0u64;
         while self.peek() != b'}' {
             let name_at = self.at;
             let raw = self.token();
@@ -131,7 +132,9 @@ impl<'a> Reader<'a> {
     fn value(&mut self, field: &'static Field, info: &FieldInfo) -> Result<(), ParseError> {
         if let Some(child) = field.child() {
             encode_key(field.number(), WireType::LengthDelimited, &mut self.out);
-            let (index, start, before) = (self.lengths.len(), self.out.len(), self.lengths_bytes);
+            let index = self.lengths.len();
+            let start = self.out.len();
+            let before = self.lengths_bytes;
             self.lengths.push((start, 0));
             self.message(child)?;
             let length = self.out.len() - start + self.lengths_bytes - before;
@@ -277,7 +280,8 @@ impl<'a> Reader<'a> {
             Kind::Message => "message",
             Kind::Enum(_) => "enum",
         };
-        let (name, raw) = (info.json_name, excerpt(raw));
+        let name = info.json_name;
+        let raw = excerpt(raw);
         self.error(at, &format!("invalid value for {kind} field {name}: {raw}"))
     }
 

@@ -331,7 +331,8 @@ impl JwtProvider {
         username: String,
         revision: u64,
     ) -> impl FnOnce() -> Result<String, VerifyOnlyKey> + Send + use<> {
-        let (keys, ttl) = (self.keys.borrow().clone(), self.ttl);
+        let keys = self.keys.borrow().clone();
+        let ttl = self.ttl;
         move || {
             let claims = IssuedJwtClaims {
                 exp: now_s() as u64 + ttl.as_secs(),

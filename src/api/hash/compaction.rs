@@ -126,7 +126,8 @@ pub(crate) fn poll(parts: &mut HasherParts<'_>) {
         *parts.hasher = Some(hasher);
         return;
     };
-    let (store, pages) = (parts.reads.store.clone(), parts.reads.pages.for_scan());
+    let store = parts.reads.store.clone();
+    let pages = parts.reads.pages.for_scan();
     serve::spawn_background(async move {
         let started_at = Instant::now();
         let check_open = || {

@@ -198,7 +198,8 @@ impl<'a> KvHistoryReader<'a> {
                 Ok(TreeScanProgress::End) => break,
                 Ok(TreeScanProgress::More) => {}
                 Err(failure) => {
-                    let (needed, values) = (self.pages.missing_page(failure)?, values == ValueReadMode::Read);
+                    let needed = self.pages.missing_page(failure)?;
+                    let values = values == ValueReadMode::Read;
                     self.read_ahead.load(self.pages, view, &scan, &needed, values).await?;
                 }
             }

@@ -41,7 +41,8 @@ fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 fn raft_status(status: &Status) -> Value {
-    let (raft, hex) = (&status.raft, |id: u64| format!("{id:x}"));
+    let raft = &status.raft;
+    let hex = |id: u64| format!("{id:x}");
     let progress = raft.progress.iter().map(|member| {
         let state = format!("State{:?}", member.state);
         (

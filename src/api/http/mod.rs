@@ -527,7 +527,8 @@ fn unescape(text: &str, plus_is_space: bool) -> Option<String> {
         rest = tail;
         bytes.push(match byte {
             b'%' => {
-                let (high, low) = (char::from(*rest.first()?), char::from(*rest.get(1)?));
+                let high = char::from(*rest.first()?);
+                let low = char::from(*rest.get(1)?);
                 rest = &rest[2..];
                 (high.to_digit(16)? * 16 + low.to_digit(16)?) as u8
             }

@@ -96,7 +96,8 @@ pub async fn monitor(core: CoreHandle) {
         let announces = status.membership.own.is_announced();
         for member in status.members {
             if member.id != cx.member_id && in_flight.borrow_mut().insert(member.id) {
-                let (cx, in_flight) = (cx.clone(), in_flight.clone());
+                let cx = cx.clone();
+                let in_flight = in_flight.clone();
                 serve::spawn(async move {
                     poll(&cx, &member, announces).await;
                     in_flight.borrow_mut().remove(&member.id);

@@ -20,7 +20,8 @@ use std::{fs, io};
 /// the file that records the import.
 pub async fn run(core: CoreHandle, hold: Arc<ClusterVersionCap>, marker: PathBuf) {
     let cx = PeerTaskContext::new(&core);
-    let (version, mut is_logged) = (hold.version.short(), false);
+    let version = hold.version.short();
+    let mut is_logged = false;
     loop {
         if cx.is_stopping() {
             return;

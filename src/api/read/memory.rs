@@ -210,7 +210,8 @@ impl ReadMemoryReservation {
 
     /// Asks to keep this reservation for a client that has stopped reading. `None` if such clients keep too much.
     pub(crate) fn keep_stalled(&self) -> Option<StalledReservation> {
-        let (shared, bytes) = (self.shared.clone(), self.bytes);
+        let shared = self.shared.clone();
+        let bytes = self.bytes;
         let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max() / JSON_STALLED_BUFFERS_PART;
         let add = |kept: usize| fits(kept).then_some(kept + bytes);
         let added = shared.stalled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -274,7 +275,9 @@ mod tests {
     #[test]
     fn one_read_may_overdraw_while_the_others_wait() {
         let memory = fixed(100);
-        let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
+        let mut first = memory.grant();
+        let mut second = memory.grant();
+        let mut third = memory.grant();
         assert_eq!(
             (first.grow(60), second.grow(40)),
             (MemoryReserveResult::Granted, MemoryReserveResult::Granted)
@@ -303,7 +306,9 @@ mod tests {
     #[test]
     fn shrinking_a_grant_unblocks_other_reads() {
         let memory = fixed(100);
-        let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
+        let mut first = memory.grant();
+        let mut second = memory.grant();
+        let mut third = memory.grant();
         assert_eq!(
             (first.grow(80), second.grow(80)),
             (MemoryReserveResult::Granted, MemoryReserveResult::Granted)

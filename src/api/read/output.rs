@@ -109,8 +109,10 @@ impl ResponsePartWriter<'_> {
 
     /// Appends the next `rows` key-values of `walk` to the response message.
     pub(super) async fn put_rows(&mut self, walk: &mut RangeIterator, rows: usize) -> Result<(), TaskExit> {
-        let (cx, mut left) = (self.cx, rows);
-        let (mut buffer, mut view) = (Vec::new(), None);
+        let cx = self.cx;
+        let mut left = rows;
+        let mut buffer = Vec::new();
+        let mut view = None;
         while left > 0 {
             if walk.batch.is_empty() {
                 view = None;
@@ -122,7 +124,8 @@ impl ResponsePartWriter<'_> {
                 );
                 return Err(error::expired().into());
             }
-            let (seen, available) = (view.get_or_insert_with(|| cx.view()), self.available());
+            let seen = view.get_or_insert_with(|| cx.view());
+            let available = self.available();
             left -= (walk.batch).put(
                 seen,
                 &mut cx.pages().cache(),
@@ -150,7 +153,8 @@ impl ResponsePartWriter<'_> {
                 walk.batch.release_pages();
                 self.next_part(length).await?;
             }
-            let (seen, tag) = (view.get_or_insert_with(|| cx.view()), walk.batch.tag());
+            let seen = view.get_or_insert_with(|| cx.view());
+            let tag = walk.batch.tag();
             let put = |row: &[u8]| encode::put_field(&mut self.part, tag, row);
             with_row(cx, seen, &row, walk.projection, &mut buffer, put).await?;
         }

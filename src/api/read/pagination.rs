@@ -76,7 +76,8 @@ mod tests {
             writer.delete(key(number).as_bytes(), Revision::new(3, number as u32));
         }
         writer.publish(());
-        let (index, mut remainders) = (writer.index().clone(), ListRemainders::default());
+        let index = writer.index().clone();
+        let mut remainders = ListRemainders::default();
         let keys = index.pin();
         for start in (0..KEYS).step_by(100) {
             let (found, steps) = page(&mut remainders, &keys, (start, "l"), 2);

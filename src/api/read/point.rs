@@ -185,7 +185,8 @@ fn look_up(
     if ranges.len() == 1 {
         return (newest, PrefetchedLeafHints::default());
     }
-    let (mut stored, mut stored_count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
+    let mut stored = [RecordId::ZERO; PREFETCH_BATCH];
+    let mut stored_count = 0;
     for KeyVersionMetadata { revision, .. } in newest.into_iter().flatten() {
         if revision.main < window.first_main() {
             stored[stored_count] = records::record_id(revision);

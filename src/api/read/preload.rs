@@ -18,8 +18,10 @@ pub(crate) fn spawn(reads: &ReadPath) {
 /// Preloads pages until the in-memory resident page set is full or has the whole store. A read error ends the preload:
 /// client requests report their own read errors.
 async fn run(store: Arc<MvccStoreHandle>) {
-    let (file, started_at) = (PageFileReader::new(store.file()), Instant::now());
-    let (mut preload, mut bytes) = (PagePreloadProgress::default(), 0);
+    let file = PageFileReader::new(store.file());
+    let started_at = Instant::now();
+    let mut preload = PagePreloadProgress::default();
+    let mut bytes = 0;
     // Stop once a raft snapshot has replaced the store, so that two stores do not fill memory at the same time.
     while store.successor().is_none() {
         let root = store.index().pin().view().pages.clone();

@@ -77,7 +77,8 @@ async fn send_stream(
             None => Box::pin(range.next_pass(cx, &mut memory)).await?,
         };
         let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
-        let (mut first, mut tail) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut tail = Vec::new();
         if let Some((more, count)) = end.filter(|_| range.is_done()) {
             first.extend_from_slice(&EncodedResponseHeader::new(header));
             encode::put_range_end(&mut tail, more, count);

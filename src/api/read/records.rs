@@ -498,7 +498,8 @@ mod tests {
         cache_bytes: usize,
         read: impl AsyncFnOnce(&PageReader, &View) -> T + Send + 'static,
     ) -> T {
-        let ((view, file), (sender, receiver)) = (stored_history(), mpsc::channel());
+        let (view, file) = stored_history();
+        let (sender, receiver) = mpsc::channel();
         let options = ReactorThreadOptions {
             name: "test".to_string(),
             ..ReactorThreadOptions::default()
@@ -518,8 +519,10 @@ mod tests {
     fn a_scan_reads_ahead_and_ends_with_any_cache() {
         let waits = [1 << 20, 0].map(|cache_bytes| {
             on_history(cache_bytes, async |pages, view| {
-                let (mut scan, read_ahead) = (KeyVersionScan::new(RecordId::ZERO), ScanReadAhead::default());
-                let (mut records, mut waits) = (0, 0);
+                let mut scan = KeyVersionScan::new(RecordId::ZERO);
+                let read_ahead = ScanReadAhead::default();
+                let mut records = 0;
+                let mut waits = 0;
                 loop {
                     let count = |_: KeyVersionHeader<'_>| {
                         records += 1;
@@ -541,7 +544,8 @@ mod tests {
     #[test]
     fn a_batch_of_records_waits_once_for_each_level_of_the_tree() {
         let waits = on_history(1 << 20, async |pages, view| {
-            let (revisions, mut waits) = ((2..=301).rev().map(|main| Revision::new(main, 0)), 0);
+            let revisions = (2..=301).rev().map(|main| Revision::new(main, 0));
+            let mut waits = 0;
             while load_records(pages, view, revisions.clone(), true).await > 0 {
                 waits += 1;
             }

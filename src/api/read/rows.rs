@@ -194,7 +194,9 @@ impl KeyValueBatch {
             rest.is_some()
         };
         let is_recent = self.is_recent(view, projection);
-        let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
+        let rows = self.rows.iter().take(rows_max);
+        let near = &mut self.near;
+        let tag = self.tag;
         let put = if is_recent {
             let mut found = Vec::with_capacity(rows.len());
             let events = view.window.events(rows.map(|row| row.revision));
@@ -214,7 +216,8 @@ impl KeyValueBatch {
             found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
-            let (records, mut buffer) = (Records::resident(view), Vec::new());
+            let records = Records::resident(view);
+            let mut buffer = Vec::new();
             let put = rows.map_while(|row| {
                 let row = row_bytes(row, projection, &records, &mut buffer).filter(|row| fits(row.len()))?;
                 encode::put_field(part, tag, row);
@@ -238,7 +241,9 @@ fn prefetch_leaves(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, c
 
 #[inline(never)]
 fn prefetch_group(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
-    let (mut ids, mut count, mut previous) = ([RecordId::ZERO; PREFETCH_ROWS], 0, 0);
+    let mut ids = [RecordId::ZERO; PREFETCH_ROWS];
+    let mut count = 0;
+    let mut previous = 0;
     for RangeResultKey { revision, .. } in rows.range(index..index + PREFETCH_ROWS) {
         let is_adjacent = revision.main.abs_diff(std::mem::replace(&mut previous, revision.main)) <= ADJACENT_REVISIONS;
         if !is_adjacent && revision.main < view.window.first_main() {

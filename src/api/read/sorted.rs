@@ -168,7 +168,8 @@ impl SortedRange {
     ) -> Result<Selection, TaskExit> {
         let mut selection = Selection::default();
         let rows_max = self.left.saturating_mul(2).max(API_WALK_ROWS);
-        let (mut position, mut is_done) = (0, false);
+        let mut position = 0;
+        let mut is_done = false;
         let small_bytes = usize::from(run.needs_values()) * API_VALUE_COPIES * API_SORT_PIVOT_BYTES;
         let mut value_bytes = small_bytes;
         let mut pivot = None;

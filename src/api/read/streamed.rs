@@ -264,7 +264,8 @@ impl StreamedResponse {
     /// response.
     async fn measure(&mut self, cx: &Context, memory: &mut SortMemory) -> Result<usize, TaskExit> {
         // `open` has each unfinished nested message: its index in `pieces`, its tag, the response length before it.
-        let (mut total, mut open) = (0, Vec::new());
+        let mut total = 0;
+        let mut open = Vec::new();
         for at in 0..self.pieces.len() {
             let (length, piece) = match std::mem::replace(&mut self.pieces[at], ResponseEncodingStep::Close) {
                 ResponseEncodingStep::Records { tag, revisions } => {
@@ -360,7 +361,8 @@ async fn measure_passes(
     memory: &mut SortMemory,
 ) -> Result<(usize, ResponseEncodingStep), TaskExit> {
     let mut range = SortedRange::new(run.clone());
-    let (mut rows, mut length) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut length = 0;
     loop {
         let walk = range.next_pass(cx, memory).await?;
         if memory.keep(&range, &walk) {

@@ -255,8 +255,10 @@ pub(super) async fn measure(
     mut walk: RangeIterator,
     chunk_bytes: usize,
 ) -> Result<EncodedRangeSize, TaskExit> {
-    let (mut rows, mut length) = (0, 0);
-    let (mut view, mut buffer) = (None, Vec::new());
+    let mut rows = 0;
+    let mut length = 0;
+    let mut view = None;
+    let mut buffer = Vec::new();
     let is_chunk_full = |rows: usize, length: usize| rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes;
     loop {
         if walk.batch.is_empty() {

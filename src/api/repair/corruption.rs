@@ -231,7 +231,8 @@ fn find_mismatch(
     // The peers may have responded with the hash of that compaction, which is not comparable (`MemberHashes`).
     let is_overtaken = first.compact_revision < first.revision && first.revision <= second.compact_revision;
     for (id, peer_hash) in peer_hash {
-        let (revision, compacted) = (peer_hash.header.revision, peer_hash.compact_revision);
+        let revision = peer_hash.header.revision;
+        let compacted = peer_hash.compact_revision;
         if revision > newest {
             let reason = "revision from follower must be less than or equal to leader's";
             return Some((*id, format!("{reason}: {revision}, {newest}")));
@@ -289,7 +290,8 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64, raises_ala
             HashComparison::Skipped => continue,
             HashComparison::Equal => *checked = own.revision.max(*checked),
             HashComparison::Differs(members) => {
-                let (revision, hash) = (own.revision, own.hash);
+                let revision = own.revision;
+                let hash = own.hash;
                 let ids: Vec<String> = members.iter().map(|member| format!("{member:x}")).collect();
                 let ids = ids.join(" ");
                 tracing::error!(revision, hash, "peer-ids" = ids, "Detected compaction hash mismatch");
@@ -383,7 +385,8 @@ mod tests {
 
     #[test]
     fn leader_identifies_the_diverged_member() {
-        let (first, second) = (hash(5, 2, 9), hash(6, 2, 12));
+        let first = hash(5, 2, 9);
+        let second = hash(6, 2, 12);
         let find_mismatch =
             |peer_hash: PeerHash| find_mismatch(1, &first, &second, 12, &[(7, &peer_hash)]).map(|(member, _)| member);
         assert_eq!(find_mismatch(peer_hash(5, 2, 9)), None);
@@ -408,7 +411,8 @@ mod tests {
             let results: Vec<PeerResult> = results.iter().map(|(id, peer_hash)| (*id, result(peer_hash))).collect();
             compare_compaction_hashes(1, &own, &results)
         };
-        let (same, other) = (Some(peer_hash(5, 2, 9)), Some(peer_hash(6, 2, 9)));
+        let same = Some(peer_hash(5, 2, 9));
+        let other = Some(peer_hash(6, 2, 9));
         assert_eq!(
             find_mismatch(&[(7, same.clone()), (8, same.clone())]),
             HashComparison::Equal

@@ -148,10 +148,8 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             .user(&name)
             .account()
             .and_then(|account| account.password.clone());
-        let (passwords, given) = (
-            cx.authenticator(|authenticator| authenticator.passwords()),
-            password.clone(),
-        );
+        let passwords = cx.authenticator(|authenticator| authenticator.passwords());
+        let given = password.clone();
         let lane = passwords.lane(hash.as_deref());
         if !run_password_job(&cx.core, lane, cx.closed(), move || {
             passwords.verify(&given, hash.as_deref())
@@ -262,7 +260,8 @@ pub(super) async fn user_grant_role(
     request: AuthUserGrantRoleRequest,
 ) -> Result<AuthUserGrantRoleResponse, Status> {
     check_space(cx).await?;
-    let (user, role) = (request.user.clone(), request.role.clone());
+    let user = request.user.clone();
+    let role = request.role.clone();
     let log = |by: &str| {
         info!(
             by,
@@ -280,7 +279,8 @@ pub(super) async fn user_revoke_role(
     cx: &Context,
     request: AuthUserRevokeRoleRequest,
 ) -> Result<AuthUserRevokeRoleResponse, Status> {
-    let (user, role) = (request.name.clone(), request.role.clone());
+    let user = request.name.clone();
+    let role = request.role.clone();
     let log = |by: &str| {
         info!(
             by,

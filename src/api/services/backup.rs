@@ -137,7 +137,9 @@ impl Backup {
         } else {
             API_SNAPSHOT_PART_BYTES
         };
-        let (began, mut waited, mut to_skip) = (Instant::now(), Duration::ZERO, self.sent);
+        let began = Instant::now();
+        let mut waited = Duration::ZERO;
+        let mut to_skip = self.sent;
         while let Some(mut chunk) = source.next_chunk().await.map_err(|error| failed(&error))? {
             cx.check_open()?;
             let skipped = to_skip.min(chunk.len() as u64);

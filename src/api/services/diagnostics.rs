@@ -61,7 +61,8 @@ fn start_usage(
     let header = Some(parts.env.identity().header_of(&view));
     let db_size_quota = parts.env.settings.member.quota_reported;
     let respond = move |cx: Context| async move {
-        let (mut memory, permit) = (turn.memory, turn.permit);
+        let mut memory = turn.memory;
+        let permit = turn.permit;
         scan_pages(&cx, &view, &mut tally).await?;
         scan_window(&cx, &view, &mut tally).await?;
         drop(view);
@@ -184,10 +185,8 @@ pub(super) async fn load(cx: &Context, request: LoadRequest) -> Result<LoadRespo
 
 /// Has every serve core measure its load, and waits for all their reports.
 async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadReport>>, Status> {
-    let (duration, depth) = (
-        Duration::from_millis(request.duration_ms.into()),
-        request.depth as usize,
-    );
+    let duration = Duration::from_millis(request.duration_ms.into());
+    let depth = request.depth as usize;
     if !(LOAD_DURATION_MIN..=LOAD_DURATION_MAX).contains(&duration) {
         let bounds = format!("between {LOAD_DURATION_MIN:?} and {LOAD_DURATION_MAX:?}");
         return Err(invalid(&format!("the duration is {duration:?}, but must be {bounds}")));

@@ -42,7 +42,8 @@ impl DowngradeCommand {
     fn validate_against(&self, status: &MemberStatus) -> Result<Option<DowngradeInfoSetRequest>, Status> {
         let is_in_progress = status.downgrade.as_ref().is_some_and(|downgrade| downgrade.enabled);
         if self.action == DowngradeAction::Cancel {
-            let (enabled, ver) = (false, String::new());
+            let enabled = false;
+            let ver = String::new();
             return Ok(is_in_progress.then_some(DowngradeInfoSetRequest { enabled, ver }));
         }
         let Some(current) = status.cluster_version.as_deref().and_then(MinorVersion::parse) else {
@@ -98,7 +99,8 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
     let Some(version) = raised.map_err(|reason| Status::new(Code::FailedPrecondition, failure(reason)))? else {
         return Ok(());
     };
-    let (from, ver) = (status.cluster_version.as_deref(), version.to_string());
+    let from = status.cluster_version.as_deref();
+    let ver = version.to_string();
     tracing::info!(
         from,
         to = ver,

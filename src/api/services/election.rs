@@ -92,7 +92,8 @@ pub(super) fn observe(parts: &mut CallParts<'_>, _: &mut Net, caller: Caller, me
 async fn stream_leaders(cx: &Context, queue: &LockWaitQueue<'_>) -> Result<Infallible, TaskExit> {
     loop {
         let (header, kv) = next_leader(queue).await?;
-        let (key, since) = (kv.key.clone(), revision(&header));
+        let key = kv.key.clone();
+        let since = revision(&header);
         send_leader(cx, header, kv).await?;
         let mut events = queue.watch(key, Bytes::new(), since + 1).await?;
         'leads: loop {

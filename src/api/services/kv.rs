@@ -148,7 +148,8 @@ pub(super) fn txn(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, mess
 
 /// A transaction's cost, and the memory to reserve for its response. Fails if it is too costly to be applied at once.
 fn estimate_txn(parts: &CallParts<'_>, request: &TxnRequest) -> Result<(WriteCost, Option<ResponseMemory>), Status> {
-    let (keys, limits) = (parts.reads.index.pin(), &parts.env.settings.memory);
+    let keys = parts.reads.index.pin();
+    let limits = &parts.env.settings.memory;
     let estimate = TxnEstimate::of(request, &keys);
     let kept_max = limits.budget.available() / TXN_KEPT_VALUES_PART;
     if estimate.kept_bytes as u64 > kept_max {

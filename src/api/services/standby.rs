@@ -117,7 +117,8 @@ pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Resul
 /// before it. That only saves retries: apply enforces the order.
 pub(super) async fn append(cx: &Context, request: StandbyAppendRequest) -> Result<StandbyAppendResponse, Status> {
     cx.confirm_permission().await?;
-    let (previous, started_at) = ((request.epoch, request.sequence.wrapping_sub(1)), Instant::now());
+    let previous = (request.epoch, request.sequence.wrapping_sub(1));
+    let started_at = Instant::now();
     while request.is_pipelined && LAST_BATCH.get() != previous && started_at.elapsed() < STANDBY_ORDER_WAIT {
         serve::sleep(STANDBY_ORDER_POLL).await;
     }

@@ -65,7 +65,8 @@ pub(crate) fn check_grouping_pattern(pattern: &str) -> Result<(), PatternError> 
 }
 
 fn split_at_stars(mut rest: &[u8]) -> Vec<Vec<u8>> {
-    let (mut pieces, mut piece) = (Vec::new(), Vec::new());
+    let mut pieces = Vec::new();
+    let mut piece = Vec::new();
     loop {
         rest = match rest {
             [] => break,

@@ -111,7 +111,8 @@ fn parse(text: &str, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Result<i6
     }
     let text = normalize(text);
     let words = Words::split(&text);
-    let (date, time) = (words.date.join(" "), words.time.join(" "));
+    let date = words.date.join(" ");
+    let time = words.time.join(" ");
     let dates = DATE_FORMATS.map(|format| NaiveDate::parse_from_str(&date, format));
     let date = dates.into_iter().flatten().find(|date| date.year() >= 1969);
     let date = date.ok_or(InvalidTime::Date)?;

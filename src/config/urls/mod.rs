@@ -130,7 +130,8 @@ fn service_port(services: &str, name: &str) -> Option<u16> {
     let mut lines = services.lines().chain(["http 80/tcp", "https 443/tcp"]);
     lines.find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
-        let (first, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
+        let first = words.next()?;
+        let port = words.next()?.strip_suffix("/tcp")?;
         let is_named = words.chain([first]).any(|word| word.eq_ignore_ascii_case(name));
         port.parse().ok().filter(|_| is_named)
     })
@@ -198,7 +199,8 @@ fn legacy_address(text: &str) -> Option<NetAddress> {
     let is_host = ip_and_zone(host).is_some() || bracketed.is_some() && !host.contains([':', '%']);
     let is_clean = host.chars().all(is_plain) && host.matches('%').count() <= 1;
     let is_usable = has_scheme(text, ["http", "https"]) && is_host && is_clean;
-    let (host, port) = (host.to_string(), port.parse().ok()?);
+    let host = host.to_string();
+    let port = port.parse().ok()?;
     is_usable.then_some(NetAddress::Tcp { host, port })
 }
 
@@ -298,7 +300,8 @@ fn is_same(one: &str, other: &str, resolve: Resolve<'_>) -> bool {
             }),
         ) if port == number => {
             host.eq_ignore_ascii_case(&name) || {
-                let (these, those) = (addresses(&host, port), addresses(&name, port));
+                let these = addresses(&host, port);
+                let those = addresses(&name, port);
                 these.iter().any(|address| those.contains(address))
             }
         }

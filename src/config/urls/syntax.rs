@@ -40,7 +40,9 @@ impl ParsedUrl {
         let (scheme, rest) = text.split_once(':').ok_or(UrlError::NoColon)?;
         let scheme = scheme.to_ascii_lowercase();
         let (mut rest, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
-        let (mut canonical, mut host, mut opaque) = (format!("{scheme}:"), Vec::new(), "");
+        let mut canonical = format!("{scheme}:");
+        let mut host = Vec::new();
+        let mut opaque = "";
         if let Some(after) = rest.strip_prefix("//") {
             let authority;
             (authority, rest) = after.split_at(after.find('/').unwrap_or(after.len()));

@@ -121,7 +121,8 @@ impl SnapAndWalDirs {
             return Ok(());
         }
         self.upgrade_layout()?;
-        let (files, temporary) = (&self.files, self.snap.join(GUARD_TEMPORARY));
+        let files = &self.files;
+        let temporary = self.snap.join(GUARD_TEMPORARY);
         files.write(&temporary, &guard())?;
         files.sync_file(&temporary)?;
         files.copy_ownership(&self.database(), &temporary, 0o600)?;

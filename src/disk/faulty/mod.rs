@@ -422,11 +422,13 @@ impl FaultyDisk {
                 durable,
             } => change(*file, FileContentChange::write(*offset, buffer), *durable),
             Operation::Allocate { file, offset, length } => {
-                let (offset, length) = (*offset, *length);
+                let offset = *offset;
+                let length = *length;
                 change(*file, FileContentChange::Allocate { offset, length }, false)
             }
             Operation::PunchHole { file, offset, length } => {
-                let (offset, length) = (*offset, *length);
+                let offset = *offset;
+                let length = *length;
                 change(*file, FileContentChange::Punch { offset, length }, false)
             }
             Operation::Truncate { file, length } => {

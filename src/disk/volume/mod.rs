@@ -98,7 +98,8 @@ impl SparseFileContents {
 
     /// How many bytes `allocate` would add.
     fn missing(&self, offset: u64, length: u64) -> u64 {
-        let (start, end) = (offset / BLOCK, (offset + length).div_ceil(BLOCK));
+        let start = offset / BLOCK;
+        let end = (offset + length).div_ceil(BLOCK);
         (end - start - self.blocks.range(start..end).count() as u64) * BLOCK
     }
 

@@ -25,7 +25,8 @@ fn change() -> impl Strategy<Value = FileMutation> {
 proptest! {
     #[test]
     fn contents_match_a_vec_model(changes in prop::collection::vec(change(), 1..20)) {
-        let (mut contents, mut model) = (SparseFileContents::default(), Vec::<u8>::new());
+        let mut contents = SparseFileContents::default();
+        let mut model = Vec::<u8>::new();
         for change in changes {
             match change {
                 FileMutation::Write(at, bytes) => {

@@ -48,7 +48,8 @@ pub(super) async fn forward(
         // Leave the call's responses unread for a while.
         sleep(Duration::from_millis(200)).await;
     }
-    let (mut lengths, mut bytes) = (Vec::new(), Vec::new());
+    let mut lengths = Vec::new();
+    let mut bytes = Vec::new();
     let code = loop {
         match call.next().await {
             InProcessResponsePart::Message(length) => lengths.push(length.to_string()),

@@ -234,10 +234,12 @@ impl EchoServer {
         let ListenAddress::Tcp(address) = listener.local_address() else {
             panic!()
         };
-        let (acceptor_doorbell, doorbell) = (Doorbell::new("accept").unwrap(), Doorbell::new("serve").unwrap());
+        let acceptor_doorbell = Doorbell::new("accept").unwrap();
+        let doorbell = Doorbell::new("serve").unwrap();
         let seen = Arc::new(EchoServerCounters::default());
         let (pass, passed) = mpsc::channel();
-        let (core_doorbell, core_seen) = (doorbell.clone(), seen.clone());
+        let core_doorbell = doorbell.clone();
+        let core_seen = seen.clone();
         let core_options = ReactorThreadOptions {
             name: "net-test".to_string(),
             ..ReactorThreadOptions::default()

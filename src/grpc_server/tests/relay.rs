@@ -59,7 +59,8 @@ fn make_100_calls(address: std::net::SocketAddr) {
 /// Responses arrive from another thread through a mailbox, addressed by `Call`.
 #[test]
 fn responses_from_a_mailbox_reach_their_calls() {
-    let (other_doorbell, doorbell) = (Doorbell::new("other").unwrap(), Doorbell::new("serve").unwrap());
+    let other_doorbell = Doorbell::new("other").unwrap();
+    let doorbell = Doorbell::new("serve").unwrap();
     let (requests, mut taken) = mailbox::mailbox::<(Call, u8), 1>([256], &other_doorbell, &doorbell);
     let (mut responses, mut arrived) = mailbox::mailbox::<(Call, u8), 1>([256], &doorbell, &other_doorbell);
     let other = std::thread::spawn(move || {

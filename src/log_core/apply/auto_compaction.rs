@@ -142,7 +142,8 @@ impl Compactor {
 
     fn check_failure(&mut self) {
         if let Some((revision, _)) = self.proposed.take() {
-            let (mode, retry) = (self.mode.name(), self.interval);
+            let mode = self.mode.name();
+            let retry = self.interval;
             tracing::warn!(revision, mode, ?retry, "failed auto compaction");
         }
     }

@@ -235,7 +235,8 @@ impl Compaction {
     ) -> CompactionStep {
         match keys {
             Ok(Some((keys, next))) => {
-                let (before, records) = (state.keys().revisions(), keys.len());
+                let before = state.keys().revisions();
+                let records = keys.len();
                 state.compact_records(&keys, next);
                 self.count_removed(before, state, counters);
                 self.end_slice(records, now)

@@ -269,7 +269,9 @@ impl DeltaExpansion {
         sources: &mut DeltaSources<'_>,
         disk: Option<&mut D>,
     ) -> Result<Option<Bytes>, ExpansionError> {
-        let (decoder, window, keys) = (&mut self.decoder, sources.state.window().view(), sources.state.keys());
+        let decoder = &mut self.decoder;
+        let window = sources.state.window().view();
+        let keys = sources.state.keys();
         let mut expand = |base: Option<&[u8]>| {
             (decoder.expand(delta, base).map(Some)).map_err(|error| match (error, base) {
                 (DeltaError::Mismatch, Some(base)) => ExpansionError::OtherBase { checksum: crc32c(base) },
@@ -333,7 +335,8 @@ impl DeltaExpansion {
         let (Ok(delta), true) = (parse(entry), is_apply_idle) else {
             return DeltaSubstitute::Later;
         };
-        let (revision, is_applied) = (delta.base_revision, entry.index <= sources.state.applied_index());
+        let revision = delta.base_revision;
+        let is_applied = entry.index <= sources.state.applied_index();
         if revision > sources.state.readable().revision {
             return DeltaSubstitute::Later;
         }

@@ -271,7 +271,8 @@ impl ApplyPageLoader {
 
     fn read<D: Disk + ?Sized>(&mut self, disk: &mut D, token: u64, address: PageAddress) {
         let buffer = AlignedBuffer::zeroed(address.length());
-        let (file, offset) = (self.file, address.offset());
+        let file = self.file;
+        let offset = address.offset();
         disk.submit(token, Operation::Read { file, offset, buffer });
         self.in_flight.insert(token, address);
     }
@@ -332,7 +333,8 @@ impl ApplyPageLoader {
         }
         // Release the checkpoint that the last fetch read: holding it keeps its pages from being reused.
         self.root = None;
-        let (mut keys, mut arena) = (Vec::new(), BytesMut::new());
+        let mut keys = Vec::new();
+        let mut arena = BytesMut::new();
         let mut scan = KeyVersionScan::new(id_of(from));
         let mut passed = false;
         let scanned = scan.step_heads(root, &mut self.cache, budget, |head| {

@@ -77,7 +77,8 @@ impl ApplyStallDetector {
 }
 
 fn describe(pause: Option<ApplyPause>, replica: &Replica, checkpoints: &CheckpointScheduler) -> String {
-    let (wal, pages) = (replica.wal_ref(), checkpoints.store().path().display());
+    let wal = replica.wal_ref();
+    let pages = checkpoints.store().path().display();
     if let Some(pause) = pause {
         pause.describe(checkpoints)
     } else if wal.is_idle() {

@@ -205,7 +205,8 @@ impl MemberVolume {
     /// then restart.
     pub fn offer_recovery(&self, disk: &mut dyn Disk, own: &MemberReport) -> Result<bool, DiskError> {
         let named = |prefix: &str| format!("{prefix}{:x}-{}", own.id, own.last_index);
-        let (offered, requested) = (named(RECOVERY_OFFERED), named(RECOVERY_REQUESTED));
+        let offered = named(RECOVERY_OFFERED);
+        let requested = named(RECOVERY_REQUESTED);
         if self.has(disk, &requested)? {
             let member = self.data.join(MEMBER);
             rename(disk, self.data.join(requested), member.join(RECOVERY_ACCEPTED))?;

@@ -20,7 +20,8 @@ pub fn defragment<D: Disk>(
         .0
         .take_changes()
         .removed;
-    let (mut deletes, mut aborts) = (record_ids(&removed, usize::MAX), 0);
+    let mut deletes = record_ids(&removed, usize::MAX);
+    let mut aborts = 0;
     while !deletes.is_empty() {
         let cut = CheckpointInput {
             deletes: deletes.clone(),
@@ -43,7 +44,8 @@ pub fn defragment<D: Disk>(
         return Ok(Err(error));
     }
     // The next startup allocates the space after the last used page again.
-    let (file, length) = (store.file(), store.size());
+    let file = store.file();
+    let length = store.size();
     disk.call(Operation::Truncate { file, length })?;
     disk.call(Operation::Sync { file })?;
     Ok(Ok(()))

@@ -47,7 +47,8 @@ pub(crate) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), Bo
 
 /// Renames a file and syncs its directory.
 fn rename_durably<D: Disk + ?Sized>(disk: &mut D, from: &Path, to: &Path) -> Result<(), DiskError> {
-    let (from, to) = (from.to_path_buf(), to.to_path_buf());
+    let from = from.to_path_buf();
+    let to = to.to_path_buf();
     let path = to.parent().unwrap_or(Path::new("/")).to_path_buf();
     disk.call(Operation::Rename { from, to })?;
     disk.call(Operation::SyncDirectory { path }).map(|_| ())

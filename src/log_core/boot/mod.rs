@@ -116,7 +116,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);
     core.repair().allowance = boot.repair.allowance;
-    let (began, restored) = (Instant::now(), core.state().applied_index());
+    let began = Instant::now();
+    let restored = core.state().applied_index();
     match lost_state {
         Some(lost) => (core.repair()).begin_without_state(lost.cause, lost.position.index, lost.voters),
         None => replay(&mut core, disk, &boot, &clock)?,

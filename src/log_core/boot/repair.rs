@@ -126,7 +126,8 @@ pub fn plan<D: Disk>(disk: &mut D, boot: &BootOptions, error: &BootError) -> Res
         let voters = scan.checkpoint.conf_state.unwrap_or_default().voters;
         // A sole voter could not lead without a state, and no other member would.
         let has_other_voter = voters.len() > 1 || own.is_some_and(|own| own.can_be_spared);
-        let (position, cause) = (EntryIndexAndTerm { index, term }, cause(error));
+        let position = EntryIndexAndTerm { index, term };
+        let cause = cause(error);
         return Ok(has_other_voter.then_some(RepairPlan::FetchState(LostState {
             position,
             voters,
@@ -263,7 +264,8 @@ pub(super) fn set_page_file_aside<D: Disk>(disk: &mut D, snap: &Path) -> Result<
     ) {
         return Ok(());
     }
-    let (from, to) = (snap.join(PAGE_FILE), snap.join(CORRUPT_FILE));
+    let from = snap.join(PAGE_FILE);
+    let to = snap.join(CORRUPT_FILE);
     // Usually there is no earlier file. If one cannot be removed, the link fails, and the rename replaces that file.
     let _ = disk.call(Operation::Remove { path: to.clone() });
     // Unlike a rename, a link keeps the page file's name taken, which keeps etcd out until the caller replaces it.

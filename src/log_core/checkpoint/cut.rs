@@ -100,7 +100,8 @@ impl PendingCompactionDeletes {
             self.queued_until = changes.compact_revision;
         }
         self.queued.append(std::mem::replace(&mut changes.removed, unstored));
-        let (mut omitted, mut deletes_all) = (Vec::new(), false);
+        let mut omitted = Vec::new();
+        let mut deletes_all = false;
         for (revision, is_tombstone) in changes.removed.iter() {
             if is_tombstone && !omit_tombstones {
                 self.tombstones.extend([(revision, is_tombstone)]);

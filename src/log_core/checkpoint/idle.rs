@@ -40,7 +40,9 @@ impl CheckpointScheduler {
         }
         self.idle.checked_at = now;
         self.recent_commits.release();
-        let (index, size, in_use) = (state.applied_index(), self.store.size(), self.store.size_in_use());
+        let index = state.applied_index();
+        let size = self.store.size();
+        let in_use = self.store.size_in_use();
         if let Some(before) = self.idle.retained_after {
             let spare_bytes = Some(self.spare_disk_bytes());
             let retained = self.retention.retained_after(index, in_use, spare_bytes, replica, now);

@@ -286,7 +286,8 @@ impl CheckpointScheduler {
     /// Whether a significant part of what the quota counts may be garbage: compacted records, free pages, or
     /// `dirty_bytes`, whose stored size only a checkpoint reveals.
     fn has_garbage(&self, state: &State, dirty_bytes: u64) -> bool {
-        let (size, in_use) = (self.store.size(), self.store.size_in_use());
+        let size = self.store.size();
+        let in_use = self.store.size_in_use();
         let garbage = size.saturating_sub(in_use) + dirty_bytes;
         self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
     }

@@ -110,7 +110,8 @@ pub(super) fn from_recovered(
         });
     }
     if released.index > applied.position.index {
-        let (after, applied) = (released.index, applied.position.index);
+        let after = released.index;
+        let applied = applied.position.index;
         return Err(ReplicaError::PageFileTooOld { after, applied });
     }
     let state = &recovered.hard_state;

@@ -208,7 +208,8 @@ impl Replica {
     /// Measures WAL writes and logs slow ones.
     fn time_writes(&mut self, now: Duration) {
         let waited = self.writing_for(now);
-        let (is_writing, is_slow) = (self.wal.is_writing(), waited >= LOG_WRITE_SLOW);
+        let is_writing = self.wal.is_writing();
+        let is_slow = waited >= LOG_WRITE_SLOW;
         if is_slow && !self.is_slow {
             let directory = self.wal.directory().display();
             tracing::warn!(%directory, ?waited, "WAL write is still in flight; the disk may be overloaded or stalled");
@@ -330,7 +331,8 @@ fn recover<D: Disk>(
     if !wal::exists(disk, directory)? {
         return Ok(None);
     }
-    let (mut wal, kept) = (options.wal.clone(), options.catchup_entries);
+    let mut wal = options.wal.clone();
+    let kept = options.catchup_entries;
     wal.reuses_preallocated = true;
     let recovered = wal::recover(disk, directory, wal, applied.position.index, kept)?;
     applied.check_wal(&recovered)?;
@@ -549,12 +551,14 @@ mod tests {
         let mut disk = FaultyDisk::new(1);
         make_directories(&mut disk);
         let (mut replica, _) = start(&mut disk, &AppliedState::default());
-        let (member, directory) = (Path::new("/data/member"), Path::new("/data/member/wal"));
+        let directory = Path::new("/data/member/wal");
+        let member = Path::new("/data/member");
         let tracker = wal::NewestSegmentFile::open(&mut disk, member, directory).unwrap();
         replica.wal().track(tracker);
         replica.node().propose(vec!["a".into()]);
         // The term file's operations complete last.
-        let (mut completions, term_token) = (Vec::new(), wal::TOKENS - 1);
+        let mut completions = Vec::new();
+        let term_token = wal::TOKENS - 1;
         while committed(&mut replica).is_empty() {
             replica.pump(&mut disk, Duration::ZERO);
             if disk.in_flight() > 0 {

@@ -169,7 +169,8 @@ impl LogCore {
     /// Applies a committed membership change. `waiter` is the request that waits for this log position.
     fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), FatalError> {
         let cx = &mut self.cx;
-        let (node, members) = (cx.replica.node(), cx.state.members_mut());
+        let node = cx.replica.node();
+        let members = cx.state.members_mut();
         let applied = self.requests.changes().apply(entry, node, members);
         let change = applied.map_err(|error| FatalError::Entry {
             index: entry.index,

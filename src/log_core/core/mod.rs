@@ -135,7 +135,9 @@ impl LogCore {
         self.health.repair_mut().screen_snapshots(&mut self.cx, now);
         let states = self.states();
         let background = self.requests.writes().background();
-        let (cx, health, storage) = (&mut self.cx, &mut self.health, &mut self.storage);
+        let cx = &mut self.cx;
+        let health = &mut self.health;
+        let storage = &mut self.storage;
         let checkpointing =
             states.allows(Operation::Checkpoint) && storage.checkpoint(cx, health, disk, background, now)?;
         let compacting = states.allows(Operation::Compact) && storage.compact_some(cx, health, disk, background, now);

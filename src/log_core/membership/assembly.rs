@@ -12,7 +12,8 @@ use std::time::Duration;
 impl Membership {
     /// This member's response to a peer's probe.
     pub(crate) fn member_report(&self, cx: &LogContext, health: &Health) -> MemberReport {
-        let (node, members) = (cx.replica.node_ref(), cx.state.members());
+        let node = cx.replica.node_ref();
+        let members = cx.state.members();
         let last_index = node.last_index();
         MemberReport {
             cluster_id: cx.replica.identity().cluster_id,

@@ -160,7 +160,8 @@ impl MemberChanges {
         }
         let voters = || members.iter().filter(|member| !member.is_learner);
         let started = |member: &&Member| !member.name.is_empty();
-        let (count, started_count) = (voters().count(), voters().filter(started).count());
+        let count = voters().count();
+        let started_count = voters().filter(started).count();
         // The connection state may predate the request, and the member may have died since.
         let is_reachable = |id| id == node.id() || reachable.is_none_or(|reachable| reachable.contains(&id));
         let is_active = |id| id == node.id() || is_reachable(id) && connected.is_steady(id, now);

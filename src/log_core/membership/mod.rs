@@ -205,7 +205,8 @@ impl Membership {
     /// Starts or stops the leader-only work when leadership changes.
     pub(super) fn update_leadership(&mut self, cx: &mut LogContext, now: Duration) {
         self.leader_loss.poll(cx.replica.node(), now);
-        let (node, members) = (cx.replica.node_ref(), cx.state.members());
+        let node = cx.replica.node_ref();
+        let members = cx.state.members();
         if self.leader_loss.is_suspecting(node) {
             self.leadership.evidence.on_gone();
         } else {
@@ -218,7 +219,8 @@ impl Membership {
     /// Publishes the raft status. A change of leader that takes only moments must not fail the calls that require a
     /// leader, so the previous leader stays published for up to `LEADER_LOSS_WINDOW`.
     pub(super) fn publish_raft_status(&self, cx: &LogContext, now: Duration) {
-        let (node, members) = (cx.replica.node_ref(), cx.state.members());
+        let node = cx.replica.node_ref();
+        let members = cx.state.members();
         let is_changing = node.leader() == 0
             && (self.leader_loss.is_suspecting(node) || now < self.leadership.since() + LEADER_LOSS_WINDOW)
             && self.uses(cx, ClusterFeature::Failover);
@@ -309,13 +311,15 @@ impl Membership {
         reachable: Option<&[u64]>,
         now: Duration,
     ) -> Result<MemberChange, MemberChangeError> {
-        let (node, members) = (cx.replica.node_ref(), cx.state.members());
+        let node = cx.replica.node_ref();
+        let members = cx.state.members();
         let change = requests.changes().with_learner_first(change);
         let allowed = match change {
             MemberChange::Promote(id) => self.check_promotion(cx, id),
             _ => Ok(()),
         };
-        let (changes, connected) = (requests.changes(), &self.connected);
+        let changes = requests.changes();
+        let connected = &self.connected;
         let allowed = allowed.and_then(|()| changes.may_change(&change, reachable, node, members, connected, now));
         if let (MemberChange::Promote(_), Err(error)) = (&change, allowed)
             && error != MemberChangeError::NotLeader

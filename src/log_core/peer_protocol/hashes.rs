@@ -132,7 +132,8 @@ mod tests {
             assert_eq!(Vec::from_iter((1..5).filter(|id| hashes.confirm(*id))), confirmed);
             assert_eq!(Vec::from_iter((1..5).filter(|id| hashes.contradict(*id))), contradicted);
         };
-        let (right, wrong) = ((1, 9, 0, 7), (3, 9, 0, 8));
+        let right = (1, 9, 0, 7);
+        let wrong = (3, 9, 0, 8);
         check(&[right, (2, 9, 0, 7), wrong], &[1, 2], &[3]);
         check(&[right, (3, 9, 5, 8)], &[], &[]);
         check(&[right, (4, 9, 0, 8)], &[], &[]);

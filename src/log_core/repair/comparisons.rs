@@ -126,7 +126,8 @@ impl Repairer {
         let Some((index, _)) = self.disputed.as_ref().filter(|(_, query)| *query == reply.query) else {
             return;
         };
-        let (index, hashes) = (*index, self.divergence.hashes());
+        let index = *index;
+        let hashes = self.divergence.hashes();
         // A reply without a value may come from a proxy, so the peer's hash must also show that it is past the entry.
         let is_past =
             reply.applied_index >= index && hashes.of(from).any(|hash| hash.revision >= reply.query.next_revision);

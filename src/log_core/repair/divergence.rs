@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn rule_53_comparison_is_awaited_only_while_enough_voters_respond() {
-        let (voters, at) = ([1, 2, 3], Duration::from_millis);
+        let voters = [1, 2, 3];
+        let at = Duration::from_millis;
         let mut leader = Divergence::new(1, at(1000));
         assert!(!leader.awaits_silent_voters(&voters, at(5000)));
         assert!(leader.begin(5, at(5000)));

@@ -109,7 +109,8 @@ impl LogLossDetector {
         };
         // If this member knows the leader of the term, only that leader's heartbeats count as evidence of log loss. A
         // member that has lost all its data has no term yet, or has learned the term from an election.
-        let (leader, known) = (message.from, node.leader());
+        let leader = message.from;
+        let known = node.leader();
         let may_lead = message.term > node.term() || known == 0 || known == leader;
         let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;
         if is_evidence && self.count(leader, message.term, now) {

@@ -199,7 +199,8 @@ impl Repairer {
 
     /// Handles damage to the page file. The reports of all readers, on every core, end here.
     pub(super) fn on_damage(&mut self, cx: &LogContext, damage: Damage, description: &str, now: Duration) {
-        let (node, alarms) = (cx.replica.node_ref(), cx.state.alarms());
+        let node = cx.replica.node_ref();
+        let alarms = cx.state.alarms();
         let has_alarm = self.corruption.is_corrupt(alarms);
         if self.self_repair.on_damage(damage, description, node, has_alarm, now) {
             self.corruption.report(description, alarms, now);

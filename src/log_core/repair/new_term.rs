@@ -46,7 +46,8 @@ impl NewTermRequests {
         let continued = self.last.filter(|(at, _)| now < *at + 2 * self.interval);
         let ignored = continued.map_or(0, |(_, ignored)| ignored + 1);
         self.last = Some((now, ignored));
-        let (own, leader) = (node.id(), message.from);
+        let own = node.id();
+        let leader = message.from;
         let mut others: Vec<u64> = voters
             .iter()
             .copied()

@@ -155,7 +155,8 @@ impl Leadership {
 
     fn log_change(&self, leader: u64, term: u64, members: &Members) {
         let name = |id| members.get(id).map_or("", |member| &member.name);
-        let (member, was) = (format_args!("{:x}", self.member_id), format_args!("{:x}", self.leader));
+        let member = format_args!("{:x}", self.member_id);
+        let was = format_args!("{:x}", self.leader);
         // Scripts search for these messages of etcd's raft library, with the values in them.
         if leader == 0 {
             let name = name(self.leader);
@@ -164,7 +165,8 @@ impl Leadership {
         if leader == self.member_id {
             tracing::info!(%member, term, "{member} became leader at term {term}");
         }
-        let (name, leader) = (name(leader), format!("{leader:x}"));
+        let name = name(leader);
+        let leader = format!("{leader:x}");
         tracing::info!(%member, term, leader, name, "raft.node: {member} elected leader {leader} at term {term}");
     }
 
@@ -278,7 +280,8 @@ impl Leadership {
         if waited < self.election_timeout + syncs * sync || !node.is_leader() || node.transferee().is_some() {
             return;
         }
-        let (persisted, voters) = (node.persisted_index(), node.conf_state().voters.len());
+        let persisted = node.persisted_index();
+        let voters = node.conf_state().voters.len();
         let ahead: Vec<(u64, u64)> = followers(node).filter(|(matched, _)| *matched > persisted).collect();
         if let Some(to) = best_successor(node, ahead.iter().copied()).filter(|_| ahead.len() >= quorum(voters)) {
             tracing::warn!(

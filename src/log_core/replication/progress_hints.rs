@@ -84,7 +84,8 @@ mod tests {
         from: HintEndpoint,
         message: &ProgressHintMessage,
     ) -> Vec<HintEndpoint> {
-        let (mut replies, mut outgoing) = (Replies::default(), PeerTransportCommands::new(Duration::ZERO));
+        let mut replies = Replies::default();
+        let mut outgoing = PeerTransportCommands::new(Duration::ZERO);
         let peers = [7, 8].into_iter();
         relay.relay(
             from,

@@ -242,7 +242,8 @@ impl Requests {
         let node = cx.replica.node_ref();
         let proposals = &mut self.proposals;
         if is_established {
-            let (state, reads) = (&mut cx.state, &mut self.reads);
+            let state = &mut cx.state;
+            let reads = &mut self.reads;
             self.leases.expire(state, reads, node, proposals, &mut cx.counters, now);
         }
         storage.propose_due(cx, proposals, is_established, now);
@@ -295,7 +296,8 @@ impl Requests {
         self.proposals.set_uses_deltas(uses_deltas);
         let uses_failover = usable.contains(ClusterFeature::Failover);
         self.proposals.set_binding(uses_failover);
-        let (node, replies) = (cx.replica.node(), &mut cx.replies);
+        let node = cx.replica.node();
+        let replies = &mut cx.replies;
         node.set_uses_failover(uses_failover);
         let conditions = &mut self.conditions;
         conditions.leader_checks = features.supports(node.leader(), ClusterFeature::Conditions) == Some(true);

@@ -286,7 +286,8 @@ impl Proposals {
                 let mut replaced = Vec::new();
                 for (proposal, index) in proposals.drain(..).zip(first.index..) {
                     let position = EntryIndexAndTerm { index, ..first };
-                    let (waiter, bytes) = (proposal.waiter, proposal.payload.len());
+                    let waiter = proposal.waiter;
+                    let bytes = proposal.payload.len();
                     self.in_flight.appended(position, waiter, bytes, &mut replaced);
                     if self.binds && waiter.is_some() {
                         self.in_flight.keep_last(proposal);
@@ -444,7 +445,8 @@ impl Proposals {
             return;
         }
         self.in_flight.bind_appended(term, &mut self.next_sequence);
-        let (lost, newer) = (self.in_flight.take_bound_before(term), self.take_queued());
+        let lost = self.in_flight.take_bound_before(term);
+        let newer = self.take_queued();
         for proposal in lost {
             if self.is_wanted(&proposal, now) {
                 self.push(proposal);

@@ -141,7 +141,8 @@ impl ReadIndexRounds {
     /// Collects raft's confirmations, then starts or resends a ReadIndex round if needed. `applied_term` is the term of
     /// the last applied entry.
     pub(super) fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut LogCoreCounters, now: Duration) {
-        let (is_leader, term) = (node.is_leader(), node.term());
+        let is_leader = node.is_leader();
+        let term = node.term();
         let leader_and_term = (node.leader(), term);
         let has_changed = std::mem::replace(&mut self.leader_and_term, leader_and_term) != leader_and_term;
         for read_index in node.take_read_indexes() {

@@ -126,7 +126,8 @@ impl ProposalWaiters {
                 continue;
             };
             self.bytes -= appended.bytes;
-            let (id, term) = (proposal.id, appended.position.term);
+            let id = proposal.id;
+            let term = appended.position.term;
             self.forwarded(id, term, proposal.waiter, appended.bytes, proposal.deadline);
             self.bind(
                 id,
@@ -196,7 +197,9 @@ impl ProposalWaiters {
                 based_on,
                 ..
             } = forwarded.bound?;
-            let (waiter, deadline, leader_only) = (forwarded.waiter, forwarded.deadline, false);
+            let waiter = forwarded.waiter;
+            let deadline = forwarded.deadline;
+            let leader_only = false;
             Some((
                 sequence,
                 Proposal {

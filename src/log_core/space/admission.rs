@@ -191,7 +191,8 @@ fn forecast_bytes(payload: &Bytes, state: &State) -> Option<usize> {
 /// Whether the request is a small put into a store that holds only the tombstones of its compact revision. Only a
 /// compaction at a later revision removes them, and with no key left to delete, only a put creates that revision.
 fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
-    let (readable, index) = (state.readable(), state.keys());
+    let readable = state.readable();
+    let index = state.keys();
     (quota::LEASE_BYTES + 1..=UNBLOCKING_PUT_BYTES_MAX).contains(&quota_bytes)
         && readable.revision == readable.compact_revision
         && index.keys() > 0

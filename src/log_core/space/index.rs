@@ -76,9 +76,7 @@ fn with_room_to_delete(held: usize, state: &State) -> usize {
 /// How much of the tombstones that the last compaction kept does not count against a share of `index_max` bytes. They
 /// take real memory, so the exemption is only enough for writes to resume; the next compaction then removes them.
 fn exempt_index_bytes(state: &State, index_max: usize) -> usize {
-    let (kept, margin) = (
-        state.keys().kept_tombstone_bytes(),
-        index_max / KEPT_TOMBSTONES_INDEX_MARGIN,
-    );
+    let kept = state.keys().kept_tombstone_bytes();
+    let margin = index_max / KEPT_TOMBSTONES_INDEX_MARGIN;
     kept - kept.saturating_sub(margin).min(index_max - margin)
 }

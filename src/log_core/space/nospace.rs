@@ -80,10 +80,12 @@ impl StorageSpaceTracker {
             return WriteSpaceVerdict::Refused;
         }
         self.alarm.proposed_until = Some(now + self.alarm.timeout);
-        let (size, index) = (checkpoints.charged_size(), charged_index_bytes(state, &self.memory));
+        let size = checkpoints.charged_size();
+        let index = charged_index_bytes(state, &self.memory);
         let reason = (self.memory.index_overflow(index)).filter(|_| lacks == SpaceShortage::Index);
         let reason = reason.as_deref().unwrap_or("message exceeded backend quota");
-        let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
+        let quota = self.quota_bytes;
+        let index_max = self.memory.index_max;
         tracing::warn!(
             quota,
             size,

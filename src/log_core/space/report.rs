@@ -43,7 +43,8 @@ impl StorageSpaceTracker {
 
 /// The database size, with and without the page file's free pages.
 pub(crate) fn sizes(checkpoints: &CheckpointScheduler) -> (u64, u64) {
-    let (size, store) = (checkpoints.size(), checkpoints.store());
+    let size = checkpoints.size();
+    let store = checkpoints.store();
     (size, size - store.size().saturating_sub(store.size_in_use()))
 }
 

@@ -120,10 +120,8 @@ impl Storage {
     fn take_in_window(&mut self, cx: &mut LogContext) -> Option<CommittedEntry> {
         let node = cx.replica.node_ref();
         node.committed().next().filter(|next| is_delta_entry(next))?;
-        let (mut request, pages) = (
-            self.applier.empty_request(),
-            (self.checkpoints.store(), &mut self.loader),
-        );
+        let mut request = self.applier.empty_request();
+        let pages = (self.checkpoints.store(), &mut self.loader);
         let Some(length) = (self.deltas).expand_next_in_window((node, &mut cx.state), pages, &mut request) else {
             self.applier.reuse(request);
             return None;

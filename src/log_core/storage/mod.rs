@@ -186,7 +186,8 @@ impl Storage {
     ) -> Result<bool, FatalError> {
         assert!(!health.is_installing(), "the page file is being replaced");
         let applied_index = cx.state.applied_index();
-        let (replica, checkpoints) = (&mut cx.replica, &mut self.checkpoints);
+        let replica = &mut cx.replica;
+        let checkpoints = &mut self.checkpoints;
         let is_commit_needed = self
             .rewrites
             .advance(disk, replica, checkpoints, applied_index, &mut cx.counters, now);
@@ -207,7 +208,8 @@ impl Storage {
         self.checkpoints
             .cut_if_due(disk, &mut cx.replica, &mut cx.state, facts, now);
         let durable = appends_before_checkpoint(&cx.replica, applied_index);
-        let (replica, state) = (&mut cx.replica, &mut cx.state);
+        let replica = &mut cx.replica;
+        let state = &mut cx.state;
         match self.checkpoints.step(disk, durable, now, facts, background)? {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
@@ -267,7 +269,9 @@ impl Storage {
         if self.outcomes.lowest_hold().min(cx.views.lowest_reader()) < target {
             return false;
         }
-        let (state, store, loader) = (&mut cx.state, self.checkpoints.store(), &mut self.loader);
+        let state = &mut cx.state;
+        let store = self.checkpoints.store();
+        let loader = &mut self.loader;
         match self.compaction.step(disk, state, store, loader, &mut cx.counters, now) {
             CompactionStep::Idle => false,
             CompactionStep::More => {
@@ -314,8 +318,10 @@ impl Storage {
 
     /// Gives the transport the newest checkpoint, and requests another if the newest lacks the applied entry `index`.
     pub(super) fn report_checkpoint(&mut self, cx: &mut LogContext, health: &Health, index: u64) {
-        let (store, applied_index) = (self.checkpoints.store(), cx.state.applied_index());
-        let (root, format) = (store.root().clone(), store.format());
+        let store = self.checkpoints.store();
+        let applied_index = cx.state.applied_index();
+        let root = store.root().clone();
+        let format = store.format();
         let is_corrupt = health.is_corrupt(cx);
         let is_source = health.may(
             cx,
@@ -327,7 +333,8 @@ impl Storage {
         );
         // An older release repairs itself with any peer's snapshot, so a member whose data is in doubt withholds its
         // own. A leader may have offered its snapshot already, and withholds it only if a quorum has another hash.
-        let (divergence, id) = (health.repair().divergence(), cx.member_id());
+        let divergence = health.repair().divergence();
+        let id = cx.member_id();
         let is_trusted = !divergence.is_raised
             || divergence.hashes().confirm(id)
             || cx.replica.node_ref().is_leader() && !divergence.is_outvoted();

@@ -45,7 +45,8 @@ impl ViewPublisher {
 
     /// Publishes a view of the current state on top of the checkpoint `root`.
     pub(crate) fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
-        let (index, revision) = (state.applied_index(), state.readable().revision);
+        let index = state.applied_index();
+        let revision = state.readable().revision;
         debug_assert!(index >= self.index && revision >= self.revision, "a view went back");
         assert!(
             root.fields().applied_index <= index,
@@ -79,7 +80,8 @@ impl ViewPublisher {
     /// Notifies the subscribed serve cores of a newly published view.
     pub(crate) fn announce(&mut self, state: &State, replies: &mut Replies) {
         if std::mem::take(&mut self.is_new) {
-            let (published, appended_bytes) = (state.index().pin(), state.window().appended_bytes());
+            let published = state.index().pin();
+            let appended_bytes = state.window().appended_bytes();
             (self.subscriptions).announce(published.view(), appended_bytes, |core| {
                 replies.send(core, Reply::Published)
             });

@@ -49,7 +49,8 @@ pub fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
 /// `None` for an error, after which the request is repeated.
 pub(super) fn decode_reply(query: &VersionQuery, status: u16, mut body: &[u8]) -> Option<VersionReply> {
     let value = |rest: &mut &[u8]| {
-        let (is_present, value) = (take_varint(rest)? != 0, take_bytes(rest)?);
+        let is_present = take_varint(rest)? != 0;
+        let value = take_bytes(rest)?;
         Some(is_present.then(|| Bytes::copy_from_slice(value)))
     };
     let (applied_index, base, next) = match status {
@@ -83,7 +84,8 @@ mod tests {
             let query = VersionQuery { key: key.into(), base_revision, next_revision: 0, checksum };
             prop_assert_eq!(decode_query(&encode_query(&query)), Some(query.clone()));
             let body = encode_found(7, [base.as_deref(), next.as_deref()]);
-            let (base, next) = (base.map(Bytes::from), next.map(Bytes::from));
+            let base = base.map(Bytes::from);
+            let next = next.map(Bytes::from);
             let reply = VersionReply { query: query.clone(), applied_index: 7, base, next };
             prop_assert_eq!(decode_reply(&query, 200, &body), Some(reply));
             prop_assert!((0..body.len()).all(|length| decode_reply(&query, 200, &body[..length]).is_none()));

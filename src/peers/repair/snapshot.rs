@@ -92,10 +92,8 @@ async fn fetch_from(
         index_min: request.index_min,
         compression: native.installer.compression,
     };
-    let (counters, logged_at) = (
-        &native.counters.of(source.id).snapshots_received,
-        Cell::new(Instant::now()),
-    );
+    let counters = &native.counters.of(source.id).snapshots_received;
+    let logged_at = Cell::new(Instant::now());
     let report = |progress: TransferProgress| {
         progress.publish(counters);
         if logged_at.get().elapsed() >= PROGRESS_LOG_INTERVAL {

@@ -178,7 +178,8 @@ impl SnapshotPagePrefetch {
             read: Rc::default(),
             done: Rc::default(),
         };
-        let (result, done) = (read_ahead.read.clone(), read_ahead.done.clone());
+        let result = read_ahead.read.clone();
+        let done = read_ahead.done.clone();
         serve::spawn(async move {
             let pages = read(&file, addresses).await;
             result.replace(pages);

@@ -159,10 +159,8 @@ mod tests {
     fn get_returns_a_complete_body_or_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
-        let (local, tcp) = (
-            UnixListener::bind(&path).unwrap(),
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-        );
+        let local = UnixListener::bind(&path).unwrap();
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = tcp.local_addr().unwrap().port();
         let addresses = [format!("unix://{}", path.display()), format!("http://127.0.0.1:{port}")];
         let response = |response: &'static [u8]| {

@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn member_without_data_closes_peer_connections_at_startup() {
-        let ((clients, client_address), (peers, peer_address)) = (listener(), listener());
+        let (clients, client_address) = listener();
+        let (peers, peer_address) = listener();
         let listeners = vec![
             (clients, ConnectionPlacement::AnyCore),
             (peers, ConnectionPlacement::FirstCore),

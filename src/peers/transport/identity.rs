@@ -156,7 +156,8 @@ impl Version {
     pub(super) fn parse(text: &str) -> Option<Version> {
         let mut parts = text.splitn(3, '.');
         let mut number = || parts.next()?.parse().ok();
-        let (major, minor) = (number()?, number()?);
+        let major = number()?;
+        let minor = number()?;
         parts.next()?;
         Some(Version { major, minor })
     }

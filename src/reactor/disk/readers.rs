@@ -144,7 +144,9 @@ impl FileReaderThreadPool {
 
     fn start(&mut self) -> io::Result<()> {
         let (reads, queued) = mpsc::channel::<(usize, FileReadRequest)>();
-        let (number, report, doorbell) = (self.threads.len(), self.report.clone(), self.doorbell.clone());
+        let number = self.threads.len();
+        let report = self.report.clone();
+        let doorbell = self.doorbell.clone();
         let thread = thread::Builder::new().name(format!("{}-read-{number}", self.owner));
         thread.spawn(move || {
             for (key, mut read) in queued {

@@ -215,7 +215,8 @@ impl IoUringDisk {
         let fdatasync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
         match kind {
             IoUringFileOpKind::Read { offset, buffer, done } => {
-                let (position, rest) = (*offset + *done as u64, &mut buffer[*done..]);
+                let position = *offset + *done as u64;
+                let rest = &mut buffer[*done..];
                 let read = opcode::Read::new(fd, rest.as_mut_ptr(), length_of(rest)).offset(position);
                 vec![read.build().user_data(user_data).flags(ring::ON_WORKER)]
             }
@@ -225,7 +226,8 @@ impl IoUringDisk {
                 done,
                 durable,
             } => {
-                let (position, rest) = (*offset + *done as u64, &buffer[*done..]);
+                let position = *offset + *done as u64;
+                let rest = &buffer[*done..];
                 let durable = *durable && syncs;
                 let write = opcode::Write::new(fd, rest.as_ptr(), length_of(rest)).offset(position);
                 if durable && !file.guarantees.honours_dsync {
@@ -268,7 +270,8 @@ impl IoUringDisk {
                 self.sockets.remove((entry.user_data() & !SOCKET) as usize);
                 continue;
             }
-            let (key, is_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);
+            let key = (entry.user_data() / 2) as usize;
+            let is_sync = entry.user_data() % 2 == 1;
             if self.in_flight[key].attempt.note(is_sync, entry.result()) {
                 self.settle(key);
             }
@@ -333,7 +336,8 @@ impl IoUringDisk {
         let Some(IoUringFileOperation { id, file, kind }) = self.in_flight[key].transfer.take() else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
-        let (operation, file) = (operation_of(id, kind), Some(file));
+        let operation = operation_of(id, kind);
+        let file = Some(file);
         self.workers.send(key, DiskJob { operation, file });
     }
 

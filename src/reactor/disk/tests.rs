@@ -87,7 +87,8 @@ fn allocate_punch_hole_and_truncate() {
         let path = directory.join("space");
         let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
         let length = 8 * ALIGNMENT as u64;
-        let (offset, block) = (ALIGNMENT as u64, ALIGNMENT as u64);
+        let offset = ALIGNMENT as u64;
+        let block = ALIGNMENT as u64;
         disk.call(Operation::Allocate {
             file,
             offset: 0,
@@ -149,7 +150,8 @@ fn create_list_rename_and_remove() {
             disk.open(&inner.join(name), OpenMode::CreateNew).unwrap();
         }
         assert_eq!(disk.list(&inner).unwrap(), ["a", "b"]);
-        let (from, to) = (inner.join("a"), inner.join("b"));
+        let from = inner.join("a");
+        let to = inner.join("b");
         disk.call(Operation::Rename { from, to: to.clone() }).unwrap();
         disk.call(Operation::SyncDirectory { path: inner.clone() }).unwrap();
         assert_eq!(disk.list(&inner).unwrap(), ["b"]);
@@ -169,7 +171,8 @@ fn errors_name_operation_and_path() {
         let error = disk.open(&path, OpenMode::CreateNew).unwrap_err();
         assert_eq!(error.source.kind(), std::io::ErrorKind::AlreadyExists);
         let (file, _) = disk.open(&path, OpenMode::ReadOnly).unwrap();
-        let (buffer, durable) = (AlignedBuffer::zeroed(ALIGNMENT), true);
+        let buffer = AlignedBuffer::zeroed(ALIGNMENT);
+        let durable = true;
         let error = disk
             .call(Operation::Write {
                 file,
@@ -232,7 +235,8 @@ fn many_operations_in_flight() {
             }
         };
         for token in 0..COUNT {
-            let (offset, buffer) = (token * ALIGNMENT as u64, filled(ALIGNMENT, token as u8));
+            let offset = token * ALIGNMENT as u64;
+            let buffer = filled(ALIGNMENT, token as u8);
             let durable = token % 100 == 0;
             disk.submit(
                 token,
@@ -246,7 +250,8 @@ fn many_operations_in_flight() {
         }
         collect(disk, &mut completions);
         for token in 0..COUNT {
-            let (offset, buffer) = (token * ALIGNMENT as u64, AlignedBuffer::zeroed(ALIGNMENT));
+            let offset = token * ALIGNMENT as u64;
+            let buffer = AlignedBuffer::zeroed(ALIGNMENT);
             disk.submit(token, Operation::Read { file, offset, buffer });
         }
         collect(disk, &mut completions);
@@ -266,7 +271,8 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
     let mut disk = IoUringDisk::new(DiskOptions::default(), &doorbell).unwrap();
     let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
     for token in 0..300 {
-        let (offset, buffer) = (token * ALIGNMENT as u64, filled(ALIGNMENT, 3));
+        let offset = token * ALIGNMENT as u64;
+        let buffer = filled(ALIGNMENT, 3);
         disk.submit(
             token,
             Operation::Write {
@@ -310,7 +316,8 @@ fn park_returns_on_doorbell_timeout_and_completion() {
     drop(parking);
     ringing.join().unwrap();
     let (file, _) = disk.open(&directory.path().join("f"), OpenMode::CreateNew).unwrap();
-    let (buffer, durable) = (AlignedBuffer::zeroed(1), true);
+    let buffer = AlignedBuffer::zeroed(1);
+    let durable = true;
     disk.submit(
         5,
         Operation::Write {

@@ -46,7 +46,8 @@ impl ThreadPoolDisk {
     /// Sleeps until an operation completes, another thread wakes this one or `until` has passed. Does not sleep if a
     /// completion is ready or `has_work` returns true.
     pub(crate) fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
-        let (doorbell, mut sockets) = (self.doorbell.clone(), std::mem::take(&mut self.sockets));
+        let doorbell = self.doorbell.clone();
+        let mut sockets = std::mem::take(&mut self.sockets);
         doorbell.sleep_with(&mut sockets, until, || {
             self.collect();
             !self.ready.is_empty() || has_work()

@@ -48,7 +48,8 @@ impl DiskWorkerThreads {
         let mut queues = [const { None }; LANES.len()];
         for lane in LANES {
             let (queue, jobs) = mpsc::channel::<(usize, DiskJob)>();
-            let (report, doorbell) = (report.clone(), doorbell.clone());
+            let report = report.clone();
+            let doorbell = doorbell.clone();
             let name = format!("disk-{lane:?}").to_lowercase();
             threads.push(thread::Builder::new().name(name).spawn(move || {
                 for (key, job) in jobs {

@@ -97,7 +97,8 @@ pub fn wait<T>(lookup: impl Future<Output = io::Result<T>>, deadline: Instant) -
             self.0.unpark();
         }
     }
-    let (mut lookup, waker) = (pin!(lookup), Waker::from(Arc::new(ThreadWaker(thread::current()))));
+    let mut lookup = pin!(lookup);
+    let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
     loop {
         if let Poll::Ready(result) = lookup.as_mut().poll(&mut Context::from_waker(&waker)) {
             return result;
@@ -123,7 +124,8 @@ pub fn retry_unresolved<T, E>(mut attempt: impl FnMut(Resolve<'_>) -> Result<T, 
         if outcome.is_ok() || missing.is_empty() || Instant::now() >= deadline {
             return outcome;
         }
-        let (next_round, known_before) = (Instant::now() + RESOLVE_PAUSE, known.len());
+        let next_round = Instant::now() + RESOLVE_PAUSE;
+        let known_before = known.len();
         let lookups: Vec<_> = missing
             .iter()
             .map(|(host, port)| addresses(host.clone(), *port))

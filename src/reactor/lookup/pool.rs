@@ -71,7 +71,8 @@ impl<K: Ord + Clone + Send, V: Clone + Send> DnsLookupPool<K, V> {
         entry.waiters.push(Arc::downgrade(&slot));
         let is_due = entry.newest.is_none_or(|started| started.elapsed() >= LOOKUP_RESTART);
         if is_due && !is_full && entry.threads < LOOKUP_THREADS_PER_NAME {
-            let (started, key) = (Instant::now(), key.clone());
+            let started = Instant::now();
+            let key = key.clone();
             let thread = std::thread::Builder::new().name("lookup".to_string());
             if thread.spawn(move || self.run(&key, started)).is_ok() {
                 entry.threads += 1;

@@ -12,7 +12,8 @@ pub enum Either<A, B> {
 
 /// Returns the output of the first future to complete, preferring the left one, and drops the other.
 pub async fn either<A, B>(left: impl Future<Output = A>, right: impl Future<Output = B>) -> Either<A, B> {
-    let (mut left, mut right) = (pin!(left), pin!(right));
+    let mut left = pin!(left);
+    let mut right = pin!(right);
     std::future::poll_fn(|context| {
         if let Poll::Ready(value) = left.as_mut().poll(context) {
             return Poll::Ready(Either::Left(value));

@@ -70,7 +70,8 @@ async fn receive_some(stream: &SocketStream) -> io::Result<Bytes> {
 
 /// Performs the client side of a TLS handshake with `host`.
 pub async fn connect_tls(stream: SocketStream, host: &str, security: &Arc<TlsContext>) -> io::Result<SocketStream> {
-    let (security, host) = (security.clone(), host.to_string());
+    let security = security.clone();
+    let host = host.to_string();
     let connection = run_handshake(move || security.connect(&host, &[])).await;
     handshake(
         stream,

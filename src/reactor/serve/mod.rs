@@ -143,7 +143,8 @@ pub async fn next_iteration() {
 
 /// Runs `future` for at most `duration`. On timeout, drops it and returns `None`.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
-    let (mut future, mut end) = (pin!(future), pin!(Sleep::new(duration)));
+    let mut future = pin!(future);
+    let mut end = pin!(Sleep::new(duration));
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
         Poll::Pending => end.as_mut().poll(context).map(|()| None),

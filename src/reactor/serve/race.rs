@@ -13,7 +13,8 @@ pub(super) async fn first_ok<T, E, F: Future<Output = Result<T, E>>>(
     delay: Duration,
     in_flight_max: usize,
 ) -> Result<T, Vec<E>> {
-    let (mut attempts, mut errors) = (attempts.peekable(), Vec::new());
+    let mut attempts = attempts.peekable();
+    let mut errors = Vec::new();
     let mut in_flight: Vec<Pin<Box<F>>> = Vec::new();
     let mut next = Sleep::new(Duration::ZERO);
     poll_fn(|context| {

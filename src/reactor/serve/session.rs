@@ -79,7 +79,8 @@ impl TlsSession {
     /// Receives and decrypts into `buffer`, which must be larger than a TLS record. Returns the plaintext length, 0 at
     /// end of stream, or `WouldBlock`.
     pub(super) fn read(&mut self, socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
-        let (capacity, mut length) = (buffer.len() - RECORD_BYTES_MAX, 0);
+        let capacity = buffer.len() - RECORD_BYTES_MAX;
+        let mut length = 0;
         CIPHERTEXT.with_borrow_mut(|ciphertext| {
             ciphertext.resize(capacity.max(ciphertext.len()), 0);
             self.receive(socket, &mut ciphertext[..capacity], |session| {
@@ -98,7 +99,8 @@ impl TlsSession {
         mut consume: impl FnMut(&[u8]),
     ) -> io::Result<usize> {
         self.receive(socket, ciphertext, |session| {
-            let (mut reader, mut length) = (session.connection.reader(), 0);
+            let mut reader = session.connection.reader();
+            let mut length = 0;
             while let Ok(record) = reader.fill_buf() {
                 let read = record.len();
                 if read == 0 {
@@ -176,7 +178,8 @@ impl TlsSession {
     /// Encrypts and sends as much of `parts` as the socket accepts. The caller must pass the remainder to the next
     /// call, because part of it may already be encrypted.
     pub(super) fn write(&mut self, socket: &OwnedFd, mut parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
-        let (mut written, length) = (0, parts.iter().map(|part| part.len()).sum::<usize>());
+        let mut written = 0;
+        let length = parts.iter().map(|part| part.len()).sum::<usize>();
         loop {
             match self.flush(socket) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock && written > 0 => return Ok(written),

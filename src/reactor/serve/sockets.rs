@@ -37,7 +37,8 @@ pub(super) fn peek_from(socket: &OwnedFd) -> io::Result<Option<u8>> {
 pub(super) fn time_since_input(socket: &OwnedFd) -> Option<Duration> {
     // SAFETY: `tcp_info` consists of integers, for which zero is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let (start, mut length) = ((&raw mut info).cast(), size_of::<libc::tcp_info>() as libc::socklen_t);
+    let start = (&raw mut info).cast();
+    let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the pointer and the length describe `info`, which outlives the call.
     let result = unsafe {
         libc::getsockopt(

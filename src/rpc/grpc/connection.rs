@@ -329,10 +329,12 @@ impl Connection {
             self.http.release(id, current.data.len());
             return None;
         }
-        let (before, buffered) = (current.data.len(), call.reader.buffered_bytes());
+        let before = current.data.len();
+        let buffered = call.reader.buffered_bytes();
         let was_partial = !call.reader.may_end();
         let result = call.reader.next(&mut current.data, max, &call.encoding);
-        let (used, still_buffered) = (before - current.data.len(), call.reader.buffered_bytes());
+        let used = before - current.data.len();
+        let still_buffered = call.reader.buffered_bytes();
         let missing = call.reader.missing_bytes();
         let released = if call.paused { 0 } else { used };
         call.unreleased += used - released;

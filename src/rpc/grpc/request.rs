@@ -234,7 +234,8 @@ impl ParsedHeaders {
             b"host" => self.hosts += 1,
             _ if name.ends_with(b"-bin") => {
                 if let Err(offset) = decode_binary(value) {
-                    let (value, name) = (quote(value), quote(name));
+                    let value = quote(value);
+                    let name = quote(name);
                     self.error = Some(format!(
                         "malformed binary metadata {value} in header {name}: illegal base64 data at input byte {offset}"
                     ));
@@ -270,7 +271,8 @@ pub(super) fn decode_binary(text: &[u8]) -> Result<Vec<u8>, usize> {
     let mut out = Vec::with_capacity(text.len().div_ceil(4) * 3);
     let mut rest = text.iter().enumerate().peekable();
     while rest.peek().is_some() {
-        let (mut group, mut digits) = (0u32, 0);
+        let mut group = 0u32;
+        let mut digits = 0;
         while digits < 4 {
             match rest.next() {
                 Some((_, byte)) if let Some(value) = base64_value(*byte) => {

@@ -100,7 +100,9 @@ mod tests {
 
     #[test]
     fn zero_interval_or_timeout_selects_defaults() {
-        let (zero, short, usual) = (Duration::ZERO, Duration::from_millis(1), Keepalive::default());
+        let zero = Duration::ZERO;
+        let short = Duration::from_millis(1);
+        let usual = Keepalive::default();
         assert_eq!(Keepalive::pinging(zero, at(20)), usual);
         assert_eq!(Keepalive::pinging(at(5), zero), usual);
         let often = Keepalive::pinging(short, short);

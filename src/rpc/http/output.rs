@@ -29,7 +29,8 @@ impl ZeroCopyPayloads {
 
     /// The output in wire order: `buffer` with the payloads inserted.
     pub fn slices<'a>(&'a self, buffer: &'a [u8]) -> Vec<IoSlice<'a>> {
-        let (mut slices, mut from) = (Vec::with_capacity(2 * self.parts.len() + 1), 0);
+        let mut slices = Vec::with_capacity(2 * self.parts.len() + 1);
+        let mut from = 0;
         for (offset, payload) in &self.parts {
             slices.extend([IoSlice::new(&buffer[from..*offset]), IoSlice::new(payload)]);
             from = *offset;

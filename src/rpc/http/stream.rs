@@ -321,7 +321,8 @@ mod tests {
         }
         let long = Bytes::from(vec![b'x'; HTTP_SHARED_BYTES_MIN + 1]);
         stream.enqueue(long.clone());
-        let (mut out, mut shared) = (Vec::new(), ZeroCopyPayloads::default());
+        let mut out = Vec::new();
+        let mut shared = ZeroCopyPayloads::default();
         stream.dequeue(1, &mut out, &mut shared);
         stream.dequeue(4, &mut out, &mut shared);
         assert_eq!((&out[..], stream.queued), (&b"abcde"[..], 1 + long.len()));

@@ -96,7 +96,8 @@ impl CheckpointThread {
 /// for the disk. A lower thread priority would do that too, but an unprivileged process can't raise it again.
 fn run_paced(job: CheckpointJob, pause_percent: &AtomicU32) -> CheckpointJobResult {
     let mut slice_began = Instant::now();
-    let (mut bytes, yields_until) = (0, slice_began + CHECKPOINT_YIELD_TIME_MAX);
+    let mut bytes = 0;
+    let yields_until = slice_began + CHECKPOINT_YIELD_TIME_MAX;
     job.run(|length| {
         bytes += length;
         if bytes < CHECKPOINT_YIELD_BYTES {

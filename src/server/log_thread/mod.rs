@@ -158,7 +158,8 @@ impl LogThread {
         started: &mpsc::Sender<StartupResult>,
         ports: &mpsc::Receiver<LogCoreMailboxes>,
     ) -> Result<(), ServerError> {
-        let (began, activity) = (Instant::now(), ThreadActivity::of_this_thread());
+        let began = Instant::now();
+        let activity = ThreadActivity::of_this_thread();
         let (mut reactor, mut core, mut store) = match self.start_or_repair(began) {
             Ok(started) => started,
             Err(error) => {
@@ -312,9 +313,13 @@ impl LogThread {
         let mut wal_end = wal_end::WalEndRecorder::start(&self.boot, self.boot_cpus.clone());
         let mut old_copies = old_copies::OldCopies::new(core, began.elapsed());
         let mut cpu = CpuShortageMeter::of_this_thread();
-        let (mut completions, mut trimmer) = (Vec::new(), BurstTrimmer::default());
-        let (mut stopping_since, mut postponed_tick) = (None, None);
-        let (mut busy, mut has_been_ready, mut available) = (true, false, 0);
+        let mut completions = Vec::new();
+        let mut trimmer = BurstTrimmer::default();
+        let mut stopping_since = None;
+        let mut postponed_tick = None;
+        let mut busy = true;
+        let mut has_been_ready = false;
+        let mut available = 0;
         loop {
             reactor.begin_iteration();
             activity.begin_iteration();

@@ -58,7 +58,8 @@ pub fn run(config: &GatewayConfig) -> io::Result<()> {
         "ready to proxy client requests"
     );
     let endpoints = Arc::new(Mutex::new(endpoints));
-    let (retried, delay) = (endpoints.clone(), config.retry_delay.max(RETRY_DELAY_MIN));
+    let retried = endpoints.clone();
+    let delay = config.retry_delay.max(RETRY_DELAY_MIN);
     thread::Builder::new().spawn(move || retry_inactive(&retried, delay))?;
     thread::Builder::new().spawn(move || accept(&listener, &endpoints))?;
     systemd::notify(systemd::READY);
@@ -168,7 +169,8 @@ fn forward(client: &Socket, member: &Socket, endpoints: &Mutex<Endpoints>, addre
         let _ = socket.set_tcp_nodelay(true);
     }
     let _ = member.set_tcp_keepalive(&TcpKeepalive::new().with_time(DIAL_TIMEOUT).with_interval(DIAL_TIMEOUT));
-    let (mut has_request, mut has_response) = (false, false);
+    let mut has_request = false;
+    let mut has_response = false;
     thread::scope(|scope| {
         thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || {
             has_response = has_input(member);

@@ -76,7 +76,9 @@ impl RoleBuilder {
 }
 
 fn parse_permission(source: &Bytes, encoded: &[u8]) -> Result<Permission, Malformed> {
-    let (mut perm_type, mut key, mut range_end) = (0, &[][..], &[][..]);
+    let mut perm_type = 0;
+    let mut key = &[][..];
+    let mut range_end = &[][..];
     for field in fields::all(encoded) {
         match field? {
             (1, Value::Number(kind)) => perm_type = kind as i32,

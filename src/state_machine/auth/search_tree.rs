@@ -66,7 +66,9 @@ impl KeyIntervalTree {
 
     fn insert(&mut self, intervals: &[RawInterval], new: usize) {
         let interval = &intervals[new];
-        let (mut parent, mut at, mut side) = (NIL, self.root, 0);
+        let mut parent = NIL;
+        let mut at = self.root;
+        let mut side = 0;
         while at != NIL {
             let (start, end) = &intervals[at];
             let order = compare(&interval.0, start).then_with(|| compare(&interval.1, end));

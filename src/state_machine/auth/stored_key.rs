@@ -44,7 +44,8 @@ mod tests {
     fn stored_keys_keep_their_format() {
         assert_eq!(stored_key(&[b'n'; 1024]), [b'n'; 1024]);
         let end = b"\xff\x00\x9e\x47\x67\x9d\xaa\xb4\x45\x3e\x46\x63\x5c\xe0\x4b\xd1\xfb\xed\xba\x4d\x08";
-        let (key, name) = ([&[b'n'; 1003][..], end].concat(), vec![b'n'; 1025]);
+        let key = [&[b'n'; 1003][..], end].concat();
+        let name = vec![b'n'; 1025];
         assert_eq!(full_name(&key, &Named { name: name.clone() }.encode_to_vec()), name);
     }
 }

@@ -51,7 +51,9 @@ impl Tokens {
                 self.by_text.remove_mut(&expired);
             }
         }
-        let (text, user, used_at_s) = (Arc::<[u8]>::from(text), user.into(), now.as_secs().into());
+        let text = Arc::<[u8]>::from(text);
+        let user = user.into();
+        let used_at_s = now.as_secs().into();
         queue.push_back(text.clone());
         self.by_text.insert_mut(text, Token { user, since, used_at_s });
     }
@@ -60,7 +62,8 @@ impl Tokens {
     pub(super) fn inherit(&mut self, earlier: &Tokens, since: impl Fn(&Token) -> Option<u64>, queue: &mut SweepQueue) {
         for (text, token) in &earlier.by_text {
             if let Some(since) = since(token) {
-                let (user, used_at_s) = (token.user.clone(), token.used_at_s.load(Relaxed).into());
+                let user = token.user.clone();
+                let used_at_s = token.used_at_s.load(Relaxed).into();
                 queue.push_back(text.clone());
                 self.by_text.insert_mut(text.clone(), Token { user, since, used_at_s });
             }
@@ -101,7 +104,8 @@ mod tests {
     #[test]
     fn token_ttl_counts_from_last_use() {
         let at = Duration::from_secs;
-        let (mut tokens, queue) = (Tokens::new(at(10)), &mut SweepQueue::new());
+        let mut tokens = Tokens::new(at(10));
+        let queue = &mut SweepQueue::new();
         tokens.issue(b"abc.1", "ann", 1, at(0), queue);
         tokens.issue(b"abd.2", "bob", 1, at(0), queue);
         let published = tokens.clone();
@@ -124,7 +128,8 @@ mod tests {
     #[test]
     fn login_copies_no_other_token_and_expired_ones_do_not_pile_up() {
         let at = Duration::from_secs;
-        let (mut tokens, queue) = (Tokens::new(at(1000)), &mut SweepQueue::new());
+        let mut tokens = Tokens::new(at(1000));
+        let queue = &mut SweepQueue::new();
         let mut published = tokens.clone();
         for second in 0..10_000_u64 {
             published = tokens.clone();

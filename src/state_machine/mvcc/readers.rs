@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn a_hold_lasts_until_its_last_clone() {
         let mut holds = CompactionGuards::default();
-        let (low, high) = (holds.acquire(5), holds.acquire(9));
+        let low = holds.acquire(5);
+        let high = holds.acquire(9);
         let clone = low.clone();
         assert_eq!(holds.lowest(), 5);
         drop(low);

@@ -51,7 +51,8 @@ impl Alarms {
 
     /// Applies a request and returns the alarms for its response, or `None` for an unknown action.
     pub(crate) fn apply(&mut self, request: &AlarmRequest) -> Option<Vec<AlarmMember>> {
-        let (kind, member) = (request.alarm, request.member_id);
+        let kind = request.alarm;
+        let member = request.member_id;
         let affected = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => return Some(self.list(kind)),
             Ok(AlarmAction::Activate) if kind == AlarmType::None as i32 => false,

@@ -254,7 +254,8 @@ impl StateRestorer {
         let fields = self.root.fields();
         let stored = fields.revision.max(self.keys.last_revision().main);
         let revision = stored.max(compaction.compact_revision()).max(1);
-        let (applied_index, applied_term) = (fields.applied_index, fields.term);
+        let applied_index = fields.applied_index;
+        let applied_term = fields.term;
         let window = EventWindow::new(revision);
         let view = View {
             sole_voter: false,

@@ -9,7 +9,9 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// Element `[n][digit]` is x^(8 · digit · 256^n) modulo the polynomial: the factor that shifts a checksum past
 /// digit · 256^n appended bytes.
 static SHIFT_FACTORS: [[u32; 256]; 8] = {
-    let (mut factors, mut unit, mut n) = ([[1 << 31; 256]; 8], 1 << (31 - 8), 0);
+    let mut factors = [[1 << 31; 256]; 8];
+    let mut unit = 1 << (31 - 8);
+    let mut n = 0;
     while n < factors.len() {
         let mut digit = 1;
         while digit < 256 {
@@ -23,7 +25,8 @@ static SHIFT_FACTORS: [[u32; 256]; 8] = {
 };
 
 const fn product(left: u32, mut right: u32) -> u32 {
-    let (mut product, mut bit) = (0, 1 << 31);
+    let mut product = 0;
+    let mut bit = 1 << 31;
     while bit != 0 {
         // Masks instead of branches, which would be mispredicted half of the time.
         product ^= right & ((left & bit != 0) as u32).wrapping_neg();
@@ -35,7 +38,8 @@ const fn product(left: u32, mut right: u32) -> u32 {
 
 /// Element `[n][byte]` is the remainder of that value of byte `n` in the high-degree half of a 64-bit product.
 static REMAINDERS: [[u32; 256]; 4] = {
-    let (mut remainders, mut at) = ([[0; 256]; 4], 0);
+    let mut remainders = [[0; 256]; 4];
+    let mut at = 0;
     while at < 4 * 256 {
         // The polynomial's lower terms are the remainder of x^32.
         remainders[at / 256][at % 256] = product((at as u32 % 256) << (at / 256 * 8), POLYNOMIAL);

@@ -207,7 +207,8 @@ impl<'a> TxnWalk<'a> {
                 Request::RequestRange(request) => {
                     self.estimate.reading_operations += 1;
                     if self.has_written && !request.range_end.is_empty() && request.revision <= 0 {
-                        let (keys, new_bytes) = (0, self.new_bytes);
+                        let keys = 0;
+                        let new_bytes = self.new_bytes;
                         self.estimate.held_ranges.push(HeldRange {
                             request,
                             keys,
@@ -290,7 +291,9 @@ fn measure(
     size: impl Fn(&[u8]) -> usize,
 ) -> RangeSize {
     ranges.retain(|(start, end)| end.contains(start, start));
-    let (mut count, mut measured, mut bytes) = (0, 0, 0);
+    let mut count = 0;
+    let mut measured = 0;
+    let mut bytes = 0;
     for (start, end) in union(ranges) {
         // At the newest revision, a count is complete after one step.
         count += keys.count(start, end, NEWEST).0 as usize;

@@ -54,9 +54,11 @@ impl State {
         self.check_alarms(request)?;
         self.check_permission(request)?;
         let is_stored = if let Some(put) = &request.put {
-            let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::default());
+            let records = RecentRecords(self.window.view());
+            let comparing = TxnRangeCompareEvaluator::default();
             let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
-            let (key, value) = (&put.key[..], &value_of(put, inherited.as_ref())[..]);
+            let key = &put.key[..];
+            let value = &value_of(put, inherited.as_ref())[..];
             (self.quotas).has_space_for(self.keys(), std::iter::once(PlannedWrite::Put { key, value }))
         } else if let Some(txn) = &request.txn {
             return self.forecast_txn(txn);
@@ -77,7 +79,8 @@ impl State {
     }
 
     fn forecast_txn(&self, txn: &TxnRequest) -> Result<Option<usize>, StateError> {
-        let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::default());
+        let records = RecentRecords(self.window.view());
+        let comparing = TxnRangeCompareEvaluator::default();
         if has_sliced(txn) {
             return Ok(None);
         }

@@ -260,7 +260,8 @@ mod tests {
                 }
             })
         };
-        let (mut puts, mut deletes) = (HashSet::new(), Vec::new());
+        let mut puts = HashSet::new();
+        let mut deletes = Vec::new();
         for operation in operations {
             if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
                 deletes.push((delete.key.clone(), delete.range_end.clone()));

@@ -62,7 +62,8 @@ impl<'a> V2Request<'a> {
         if self.method != b"PUT" {
             return None;
         }
-        let (path, value) = (str::from_utf8(self.path).ok()?, str::from_utf8(self.value).ok()?);
+        let path = str::from_utf8(self.path).ok()?;
+        let value = str::from_utf8(self.value).ok()?;
         let mut translated = InternalRaftRequest {
             header: Some(RequestHeader {
                 id: self.id,

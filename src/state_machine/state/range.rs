@@ -220,7 +220,8 @@ impl RangeEvaluator {
         let end = RangeEnd::from_request(&self.request.range_end);
         let top_rows = self.top_rows().unwrap_or(usize::MAX);
         let RangeQueryResult { rows, count, .. } = &mut self.result;
-        let (request, before) = (&self.request, rows.len());
+        let request = &self.request;
+        let before = rows.len();
         let stop_at = before.saturating_add(rows_max.min(self.stop_after - self.found));
         let with_key = self.projection == ResponseFieldSelection::FromIndex;
         let mut last = None;
@@ -278,7 +279,8 @@ impl RangeEvaluator {
 
     /// Takes the count from `remainder` if this range is the next page of its list, and returns whether it is.
     pub fn continue_list(&mut self, remainder: &RangeRemainder, keys: &impl KeyIndexReader) -> bool {
-        let (start, range_end) = (&self.request.key, &self.request.range_end);
+        let start = &self.request.key;
+        let range_end = &self.request.range_end;
         if (self.at_main, range_end) != (remainder.at_main, &remainder.range_end) || *start >= remainder.start {
             return false;
         }
@@ -445,7 +447,8 @@ fn last_in_response(request: &RangeRequest, rows: &[RangeResultKey]) -> (u64, us
 }
 
 fn matches_filters(request: &RangeRequest, meta: &KeyVersionMetadata) -> bool {
-    let (modified, created) = (meta.revision.main, meta.create_revision);
+    let modified = meta.revision.main;
+    let created = meta.create_revision;
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
         && (request.max_create_revision == 0 || created <= request.max_create_revision)

@@ -33,7 +33,8 @@ pub fn apply(state: &mut State, entry: &Entry, read: &mut RecordReader<'_>) -> R
     let data = expand(state, &entry.data, read)?;
     let mut request = InternalRaftRequest::default();
     decode_entry(&data, &mut request)?;
-    let (required, mut fetched) = (state.required_records(&request), HashMap::new());
+    let required = state.required_records(&request);
+    let mut fetched = HashMap::new();
     if !required.is_empty() {
         let placeholders = state.placeholders(&request);
         for revision in required {

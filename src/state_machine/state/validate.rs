@@ -106,7 +106,8 @@ fn check_key(key: &[u8]) -> Result<(), StateError> {
 
 /// Whether the request has no sort order or ascending key order, so that its limit applies while reading the index.
 pub(crate) fn has_default_order(request: &RangeRequest) -> bool {
-    let (key, ascend) = (SortTarget::Key as i32, SortOrder::Ascend as i32);
+    let key = SortTarget::Key as i32;
+    let ascend = SortOrder::Ascend as i32;
     request.sort_order == SortOrder::None as i32 || (request.sort_target == key && request.sort_order == ascend)
 }
 

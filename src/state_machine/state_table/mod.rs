@@ -32,7 +32,8 @@ struct Row {
 
 impl Row {
     const fn states_with(&self, permit: Permit) -> MemberStates {
-        let (mut states, mut column) = (MemberStates::NONE, 0);
+        let mut states = MemberStates::NONE;
+        let mut column = 0;
         while column < self.states.len() {
             if self.states[column] as u8 == permit as u8 {
                 states = states.with(MemberState::ALL[column]);
@@ -151,7 +152,8 @@ table! {
 
 /// For each operation, the states that delay it and those that refuse it, so that a check is two bit tests.
 const BLOCKERS: [(MemberStates, MemberStates); ROWS.len()] = {
-    let (mut blockers, mut row) = ([(MemberStates::NONE, MemberStates::NONE); ROWS.len()], 0);
+    let mut blockers = [(MemberStates::NONE, MemberStates::NONE); ROWS.len()];
+    let mut row = 0;
     while row < ROWS.len() {
         blockers[row] = (
             ROWS[row].states_with(Permit::Delayed),

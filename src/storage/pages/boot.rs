@@ -231,7 +231,8 @@ impl StartupLeafScan {
         let mut addresses: Vec<PageAddress> = self.single.take().into_iter().collect();
         while addresses.len() < store.options.boot_leaves && self.has_parent(store, disk)? {
             let node = Node::new(self.parents[0].bytes());
-            let (from, to) = (self.next_child, node.count());
+            let from = self.next_child;
+            let to = node.count();
             let to = to.min(from + store.options.boot_leaves - addresses.len());
             addresses.extend((from..to).map(|index| node.child(index).1.address(RECORDS, 0)));
             self.next_child = to;
@@ -249,7 +250,8 @@ impl StartupLeafScan {
             let Some((level, block, next)) = self.path.last_mut() else {
                 return Ok(false);
             };
-            let (level, node) = (*level - 1, Node::new(block.bytes()));
+            let level = *level - 1;
+            let node = Node::new(block.bytes());
             if *next == node.count() {
                 self.path.pop();
             } else if level == 1 {

@@ -71,7 +71,9 @@ impl TreeEntryBuffer {
         for (index, item) in self.items.iter().enumerate().rev() {
             following[index] = item.extent.map(|extent| extent.page).or(following[index + 1]);
         }
-        let (mut bytes, mut best, mut last) = (0, 0, None);
+        let mut bytes = 0;
+        let mut best = 0;
+        let mut last = None;
         for (index, item) in self.items.iter().enumerate() {
             bytes += item.size();
             last = item.extent.map(|extent| extent.page).or(last);
@@ -149,7 +151,8 @@ impl BTreeBuilder {
                 node::encode_leaf_entry(entries, key, head, Some(&overflow));
             });
         }
-        let (packed, together) = (self.packed.len(), self.packed.len() + payload.len());
+        let packed = self.packed.len();
+        let together = self.packed.len() + payload.len();
         let filled = packed * 8 >= pages_for(packed) as usize * PAGE_BYTES * 7;
         let full = together > EXTENT_PACK_BYTES || (together > EXTENT_TARGET_BYTES && filled);
         if full || self.group.size() > CAPACITY / 2 {
@@ -290,7 +293,8 @@ impl BTreeBuilder {
         let items = &pending.items[..count];
         let bytes: usize = items.iter().map(BufferedTreeEntry::size).sum();
         assert!(bytes <= CAPACITY, "a node of {bytes} bytes");
-        let (tree, generation) = (self.tree as u8, out.generation);
+        let tree = self.tree as u8;
+        let generation = out.generation;
         let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
         let (page, checksum) = out.node(
             StoredPageKind::Node {

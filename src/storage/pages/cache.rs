@@ -393,7 +393,8 @@ mod tests {
 
     #[test]
     fn large_extents_exceed_the_capacity_by_two_at_most() {
-        let (small, large) = (vec![7; PAGE_BYTES], vec![7; 64 * PAGE_BYTES]);
+        let small = vec![7; PAGE_BYTES];
+        let large = vec![7; 64 * PAGE_BYTES];
         let mut cache = PageCache::new(PAGE_BYTES);
         for page in 1..30 {
             if cache.get(&extent(2, &small)).is_none() {

@@ -125,7 +125,8 @@ impl PendingTreeChanges {
         match self {
             PendingTreeChanges::Records { deletes, at, .. } => RecordId::decode(key).is_some_and(|id| {
                 // The key is in the leaf that is being rewritten, so it is near the front of a possibly long list.
-                let (rest, mut end) = (&deletes[*at..], 16);
+                let rest = &deletes[*at..];
+                let mut end = 16;
                 while rest.get(end).is_some_and(|delete| *delete <= id) {
                     end *= 4;
                 }

@@ -544,7 +544,8 @@ pub(super) fn decode_runs(bytes: &mut &[u8], file_pages: u32) -> Option<PageRang
         if length == 0 || start < u64::from(FIRST_DATA_PAGE) || end > u64::from(file_pages) {
             return None;
         }
-        let (start, length) = (start as u32, length as u32);
+        let start = start as u32;
+        let length = length as u32;
         if !runs.disjoint(start, length) {
             return None;
         }

@@ -85,7 +85,8 @@ pub fn node(bytes: &[u8]) {
     let mut page = vec![0; PAGE_BYTES];
     let length = bytes.len().min(PAGE_BYTES);
     page[..length].copy_from_slice(&bytes[..length]);
-    let (tree, level) = (page[5], page[6]);
+    let tree = page[5];
+    let level = page[6];
     let number = u32::from_le_bytes([page[8], page[9], page[10], page[11]]);
     let generation = u64::from_le_bytes([
         page[16], page[17], page[18], page[19], page[20], page[21], page[22], page[23],

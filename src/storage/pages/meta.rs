@@ -192,7 +192,8 @@ impl MetaPageContents {
             return Err(MetaPageDefect::Magic);
         }
         let stored = take_u32(bytes).ok_or(MetaPageDefect::Truncated)?;
-        let (format, wal_version) = (stored % FORMATS_PER_WAL_VERSION, stored / FORMATS_PER_WAL_VERSION);
+        let format = stored % FORMATS_PER_WAL_VERSION;
+        let wal_version = stored / FORMATS_PER_WAL_VERSION;
         if !(FORMAT_PLAIN..=FORMAT_STANDBY).contains(&format) || !matches!(wal_version, 0 | WAL_VERSION_MAX) {
             return Err(MetaPageDefect::OtherFormat(stored));
         }
@@ -207,7 +208,8 @@ impl MetaPageContents {
     fn decode_body((format, wal_version): (u32, u32), generation: u64, bytes: &mut &[u8]) -> Option<MetaPageContents> {
         let revision = take_u64(bytes)? as i64;
         let compact_revision = take_u64(bytes)? as i64;
-        let (applied_index, term) = (take_u64(bytes)?, take_u64(bytes)?);
+        let applied_index = take_u64(bytes)?;
+        let term = take_u64(bytes)?;
         let file_pages = take_u32(bytes).filter(|pages| *pages >= FIRST_DATA_PAGE)?;
         let list_length = take_u32(bytes)?;
         let extent = take(bytes, EXTENT_BYTES)?;
@@ -289,7 +291,8 @@ pub(super) fn inspect(page: &[u8]) -> MetaPageState {
         }
         payload.extend_from_slice(&sector[SECTOR_HEADER..]);
     }
-    let (newest, oldest) = (generations.iter().max().copied(), generations.iter().min().copied());
+    let newest = generations.iter().max().copied();
+    let oldest = generations.iter().min().copied();
     if let Some((sector, reason)) = first_error {
         return MetaPageState::Corrupt {
             newest: newest.filter(|&newest| newest > 0),
@@ -505,7 +508,8 @@ mod tests {
 
     #[test]
     fn every_torn_write_falls_back_and_never_reuses_its_generation() {
-        let (old, new) = (page(3), page(5));
+        let old = page(3);
+        let new = page(5);
         for kept in 1..(1u32 << SECTORS) - 1 {
             let mut torn = new.clone();
             for sector in (0..SECTORS).filter(|sector| kept & (1 << sector) != 0) {

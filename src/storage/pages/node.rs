@@ -77,7 +77,8 @@ impl OverflowLocation {
     fn decode(bytes: &[u8]) -> Option<OverflowLocation> {
         let extent = ExtentRef::decode(bytes.get(..EXTENT_REF_BYTES)?)?;
         let mut rest = &bytes[EXTENT_REF_BYTES..];
-        let (offset, length) = (take_u32(&mut rest)?, take_u32(&mut rest)?);
+        let offset = take_u32(&mut rest)?;
+        let length = take_u32(&mut rest)?;
         let end = u64::from(offset) + u64::from(length);
         (end <= u64::from(extent.pages) * PAGE_BYTES as u64).then_some(OverflowLocation { extent, offset, length })
     }
@@ -275,10 +276,8 @@ impl<'a> Node<'a> {
         if bytes.len() != PAGE_BYTES {
             return Err(NodeDefect::ShortRead(bytes.len()));
         }
-        let (stored, computed) = (
-            u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]),
-            checksum(address.kind, bytes),
-        );
+        let stored = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+        let computed = checksum(address.kind, bytes);
         if (stored != computed || stored != address.checksum) && !cfg!(fuzzing) {
             return Err(NodeDefect::Checksum {
                 computed,
@@ -296,7 +295,8 @@ impl<'a> Node<'a> {
         {
             return Err(NodeDefect::WrongPlace { tree, level });
         }
-        let (number, generation) = (take_u64(&mut header), take_u64(&mut header));
+        let number = take_u64(&mut header);
+        let generation = take_u64(&mut header);
         if number != Some(u64::from(address.number)) {
             return Err(NodeDefect::PageNumber(number.unwrap_or(0)));
         }
@@ -309,7 +309,8 @@ impl<'a> Node<'a> {
     }
 
     fn check_entries(&self, level: u8, generation: u64) -> Option<()> {
-        let (count, used) = (self.count(), self.used());
+        let count = self.count();
+        let used = self.used();
         let mut at = HEADER_BYTES + SLOT_BYTES * count;
         if count == 0 || used > PAGE_BYTES || at > used || level >= HEIGHT_MAX {
             return None;
@@ -403,7 +404,8 @@ fn guess<'k>(indices: Range<usize>, wanted: u64, key_at: &impl Fn(usize) -> &'k 
 
 /// Binary search: the first of `indices` for which `before` is false.
 fn partition(indices: Range<usize>, before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (indices.start, indices.end);
+    let mut low = indices.start;
+    let mut high = indices.end;
     while low < high {
         let middle = low + (high - low) / 2;
         if before(middle) {

@@ -343,7 +343,8 @@ impl CheckpointPageWriter {
 
     /// Queues the partly filled buffers of nodes and of overflow pages for writing, and frees their unused pages.
     fn flush(&mut self) {
-        let (nodes, extents) = (self.nodes.take(), self.extents.take());
+        let nodes = self.nodes.take();
+        let extents = self.extents.take();
         self.finish_chunk(nodes);
         self.finish_chunk(extents);
     }
@@ -373,7 +374,8 @@ impl PageWriteBuffer {
     /// The number and the buffer of the next `pages` pages. The buffer may hold old bytes.
     fn next(&mut self, pages: u32) -> (u32, &mut [u8]) {
         assert!(self.used + pages <= self.length);
-        let (from, page) = (self.used as usize * PAGE_BYTES, self.start + self.used);
+        let from = self.used as usize * PAGE_BYTES;
+        let page = self.start + self.used;
         self.used += pages;
         (page, &mut self.buffer[from..from + pages as usize * PAGE_BYTES])
     }

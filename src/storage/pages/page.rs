@@ -164,7 +164,8 @@ impl ExtentRef {
 
     /// The address of the value at `offset`, if reading it alone saves a third of the extent.
     pub(super) fn value_address(&self, offset: u32, length: u32, checksum: u32) -> Option<PageAddress> {
-        let (skipped, offset) = (offset / PAGE_BYTES as u32, offset as usize % PAGE_BYTES);
+        let skipped = offset / PAGE_BYTES as u32;
+        let offset = offset as usize % PAGE_BYTES;
         let value = PageAddress {
             number: self.page + skipped,
             pages: pages_for(offset + length as usize),
@@ -220,7 +221,8 @@ impl PageAddress {
         let StoredPageKind::Value { offset, length } = self.kind else {
             return 0..self.pages as usize * PAGE_BYTES;
         };
-        let (start, end) = (usize::from(offset), usize::from(offset) + usize::from(length));
+        let start = usize::from(offset);
+        let end = usize::from(offset) + usize::from(length);
         start - start % READ_BLOCK_BYTES..end.next_multiple_of(READ_BLOCK_BYTES)
     }
 

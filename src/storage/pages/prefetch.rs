@@ -41,7 +41,8 @@ pub fn prefetch_ahead_of(appended: &[u8]) {
 /// on a virtual machine. Translations overlap only if few instructions separate them, so all addresses are computed
 /// first, and all first lines are prefetched before any second line.
 pub fn prefetch_all<T>(pieces: impl Iterator<Item = *const T>, lines: usize) {
-    let (mut addresses, mut count) = ([std::ptr::null::<u8>(); PREFETCH_BATCH], 0);
+    let mut addresses = [std::ptr::null::<u8>(); PREFETCH_BATCH];
+    let mut count = 0;
     for (address, piece) in addresses.iter_mut().zip(pieces) {
         *address = piece.cast();
         count += 1;

@@ -67,7 +67,8 @@ impl PagePreloadProgress {
     /// later siblings and their overflow pages.
     fn missing_pages(&mut self, root: &Root, guard: &Guard) -> Option<Vec<PageAddress>> {
         let tree = root.inner.trees[TreeId::Records as usize];
-        let (mut child, mut upper) = (tree.root?, None);
+        let mut child = tree.root?;
+        let mut upper = None;
         for level in (1..tree.height).rev() {
             let address = child.address(RECORDS, level);
             let Some(block) = root.inner.resident.get(&address, guard) else {
@@ -103,7 +104,8 @@ impl PagePreloadProgress {
         guard: &Guard,
     ) -> Vec<PageAddress> {
         let resident = &root.inner.resident;
-        let (mut pages, mut bytes) = (Vec::new(), 0);
+        let mut pages = Vec::new();
+        let mut bytes = 0;
         let mut leaves = leaves.enumerate();
         while let Some((nth, (key, address))) = leaves.next() {
             let leaf = resident.get(&address, guard).filter(|_| bytes < PRELOAD_STEP_BYTES);

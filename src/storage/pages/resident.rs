@@ -244,7 +244,8 @@ impl SharedResidentPages {
         if !self.admits(address.length()) {
             return;
         }
-        let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
+        let slot = self.new_slot(address.number as usize);
+        let guard = &epoch::pin();
         // In a file of several times the limit, pages share slots.
         if address.tree_and_level().is_none() && entry(slot, guard).is_some_and(|other| self.is_protected(other)) {
             return;
@@ -265,7 +266,8 @@ impl SharedResidentPages {
             return false;
         }
         let entry = MemoryResidentPage::new(address, block, NEVER_READ);
-        let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
+        let slot = self.new_slot(address.number as usize);
+        let guard = &epoch::pin();
         self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
         if let Err(taken) = slot.compare_exchange(Shared::null(), entry, AcqRel, Acquire, guard) {
             self.bytes.fetch_sub(address.length(), Relaxed);

@@ -140,10 +140,8 @@ fn with_read_ahead(
     cache: &PageCache,
     out: &CheckpointPageWriter,
 ) -> Vec<PageAddress> {
-    let (mut bytes, bytes_max) = (
-        0,
-        cache.usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART,
-    );
+    let mut bytes = 0;
+    let bytes_max = cache.usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART;
     let missing = later.filter(|address| !out.resident.contains(address) && !cache.contains(address));
     let ahead = missing.take_while(|address| {
         bytes += address.length();
@@ -193,7 +191,9 @@ impl BTreeRewriter {
         delete_pages: u32,
     ) -> BTreeRewriter {
         let tree = changes.tree();
-        let (frames, builder, state) = (Vec::new(), BTreeBuilder::new(tree), TreeRewriteState::Start(start));
+        let frames = Vec::new();
+        let builder = BTreeBuilder::new(tree);
+        let state = TreeRewriteState::Start(start);
         BTreeRewriter {
             tree,
             changes,
@@ -501,7 +501,8 @@ impl BTreeRewriter {
         let TreeRewriteState::Tail { upper } = &self.state else {
             unreachable!("the rewriter must be between two leaves");
         };
-        let (mut head, compressed_before) = (Vec::new(), out.values.compressed_bytes);
+        let mut head = Vec::new();
+        let compressed_before = out.values.compressed_bytes;
         for _ in 0..APPEND_UNIT_RECORDS {
             let Some((key, change)) = self.changes.next_before(upper.as_deref()) else {
                 self.state = TreeRewriteState::Walk;
@@ -544,7 +545,8 @@ fn recompress(
         return Ok(false);
     };
     let overflow = (entry.overflow).map_or(&[][..], |overflow| extent.expect("it is repacked").overflow(&overflow));
-    let (mut value, mut head) = (Vec::new(), Vec::new());
+    let mut value = Vec::new();
+    let mut head = Vec::new();
     let record = parsed.decode(overflow, &sweep.stored, leaf, &mut value);
     let record = KeyVersionToStore::from(record.map_err(TreeRewriteInterruption::Corrupt)?);
     // The new checksum would make a value that decoded wrongly look valid.

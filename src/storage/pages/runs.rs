@@ -127,7 +127,8 @@ impl PageRangeSet {
         if run_start < start {
             self.add(run_start, start - run_start);
         }
-        let (end, run_end) = (start + length, run_start + run);
+        let end = start + length;
+        let run_end = run_start + run;
         if end < run_end {
             self.add(end, run_end - end);
         }
@@ -142,7 +143,8 @@ impl PageRangeSet {
             .map(|(&start, &length)| (start, length))
             .collect();
         for (start, length) in runs {
-            let (low, high) = (start.max(pages.start), (start + length).min(pages.end));
+            let low = start.max(pages.start);
+            let high = (start + length).min(pages.end);
             if low < high {
                 self.remove(low, high - low);
             }
@@ -216,7 +218,8 @@ mod tests {
             pages in prop::collection::vec(0u8..4, 1..40),
             end in 0u32..42,
         ) {
-            let (mut set, mut other) = (PageRangeSet::default(), PageRangeSet::default());
+            let mut set = PageRangeSet::default();
+            let mut other = PageRangeSet::default();
             for (page, bits) in (0..).zip(&pages) {
                 if bits & 1 != 0 { set.insert(page, 1); }
                 if bits & 2 != 0 { other.insert(page, 1); }

@@ -73,7 +73,8 @@ impl KeyVersionScan {
         needs_value: impl Fn(&KeyVersionHeader<'_>) -> bool,
         mut visit: impl FnMut(KeyVersionHeader<'_>, Option<&[u8]>) -> ControlFlow<()>,
     ) -> Result<TreeScanProgress, ReadFailure> {
-        let (mut buffer, mut value_bytes) = (Vec::new(), 0);
+        let mut buffer = Vec::new();
+        let mut value_bytes = 0;
         self.walk(root, cache, budget, |parsed, overflow, leaf, cache| {
             let needs_value = needs_value(&parsed.head);
             let overflow = overflow.filter(|_| needs_value || parsed.key_overflow > 0);

@@ -272,7 +272,8 @@ pub fn read_frame(bytes: &[u8], position: usize) -> FrameReadResult<'_> {
             torn: false,
         };
     }
-    let (record, framed) = (&rest[..length as usize], &rest[..(length + padding) as usize]);
+    let record = &rest[..length as usize];
+    let framed = &rest[..(length + padding) as usize];
     match RawRecord::decode(record) {
         Ok(record) => FrameReadResult::Record {
             record,
@@ -341,7 +342,8 @@ mod tests {
         let mut buffer = vec![0; 1 << 16];
         let mut writer = FrameWriter::new(&mut buffer, 0, 0);
         write(&mut writer);
-        let (length, crc) = (writer.position(), writer.crc());
+        let length = writer.position();
+        let crc = writer.crc();
         buffer.truncate(length);
         (buffer, crc)
     }

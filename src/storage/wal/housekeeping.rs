@@ -157,7 +157,8 @@ impl SegmentCleanupQueue {
                 let is_behind = self.is_urgent || self.lag > 1;
                 *length = length.saturating_sub(if is_behind { u64::MAX } else { WAL_SHRINK_BYTES });
                 self.shrink_at = now + WAL_SHRINK_INTERVAL;
-                let (file, length) = (*file, *length);
+                let file = *file;
+                let length = *length;
                 Operation::ShrinkRemoved { file, length }
             }
             PurgeStep::Close => Operation::Close { file: self.open?.0 },

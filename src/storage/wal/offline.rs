@@ -147,7 +147,8 @@ impl<W: Write> SegmentWriter<W> {
         hard_state: &HardState,
         mark_key: u64,
     ) -> io::Result<SegmentWriter<W>> {
-        let (key, mut frame) = (BatchMarkerSecret(mark_key), vec![0; HEAD_MAX]);
+        let key = BatchMarkerSecret(mark_key);
+        let mut frame = vec![0; HEAD_MAX];
         let (length, crc) = write_head(&mut frame, name, crc, metadata, hard_state, key);
         file.write_all(&frame[..length])?;
         Ok(SegmentWriter {
@@ -201,7 +202,9 @@ impl<W: Write> SegmentWriter<W> {
     }
 
     fn mark_batch(&mut self) -> io::Result<()> {
-        let (key, sequence, offset) = (self.key, self.sequence, self.offset);
+        let key = self.key;
+        let sequence = self.sequence;
+        let offset = self.offset;
         if (self.batch_start).is_some_and(|start| offset - start < WAL_PIECE_BYTES as u64) {
             return Ok(());
         }

@@ -55,7 +55,8 @@ impl SegmentRecycling {
         let (length, crc) = write_head(&mut cover, active.name, 0, metadata, state, key);
         let mut frames = FrameWriter::new(&mut cover, length, crc);
         frames.put(RecordKind::Snapshot, &encode_briefly(checkpoint), &[]);
-        let (length, crc) = (frames.position(), frames.crc());
+        let length = frames.position();
+        let crc = frames.crc();
         let end = active.offset.max(ALIGNMENT as u64);
         frames.begin_padding(end as usize);
         let head = cover[..length].to_vec();

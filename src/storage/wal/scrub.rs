@@ -120,7 +120,8 @@ impl SegmentScan {
 
     /// Verifies the next bytes. Returns whether they were the last.
     fn verify(&mut self, read: &[u8]) -> Result<bool, Problem> {
-        let (range, limit) = (self.range(), self.durable_end.unwrap_or(WAL_SEGMENT_READ_BYTES_MAX));
+        let range = self.range();
+        let limit = self.durable_end.unwrap_or(WAL_SEGMENT_READ_BYTES_MAX);
         // The block in which the durable records end may have a batch in flight after them.
         let end = limit.min(range.start + read.len() as u64);
         self.bytes.extend_from_slice(&read[..(end - range.start) as usize]);

@@ -205,9 +205,11 @@ impl SegmentScanner {
         window: SegmentByteChunk<'_>,
         visit: &mut impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let (bytes, valid) = (window.bytes, &mut self.scanned);
+        let bytes = window.bytes;
+        let valid = &mut self.scanned;
         let invalid = loop {
-            let (offset, position) = (valid.end, (valid.end - window.base) as usize);
+            let offset = valid.end;
+            let position = (valid.end - window.base) as usize;
             if !window.holds_frame(position) {
                 return Ok(false);
             }

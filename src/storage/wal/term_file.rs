@@ -38,7 +38,8 @@ impl StoredTerm {
     }
 
     pub(super) fn file_name(self) -> String {
-        let (Metadata { node_id, cluster_id }, spared) = (self.metadata, u8::from(self.can_be_spared));
+        let Metadata { node_id, cluster_id } = self.metadata;
+        let spared = u8::from(self.can_be_spared);
         format!(
             "{PREFIX}{cluster_id:016x}-{node_id:016x}-{:016x}-{spared}{SUFFIX}",
             self.term
@@ -48,7 +49,8 @@ impl StoredTerm {
     pub(super) fn parse(name: &str) -> Option<StoredTerm> {
         let mut fields = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split('-');
         let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-        let (cluster_id, node_id) = (number()?, number()?);
+        let cluster_id = number()?;
+        let node_id = number()?;
         let stored = StoredTerm {
             metadata: Metadata { node_id, cluster_id },
             term: number()?,

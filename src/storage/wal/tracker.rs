@@ -103,7 +103,8 @@ impl NewestSegmentMarkerName {
     fn verify<D: Disk + ?Sized>(self, disk: &mut D, directory: &Path) -> Result<(), IncompleteWalError> {
         let names = list(disk, directory)?;
         let segments = || names.iter().filter_map(|name| SegmentName::parse(name));
-        let (directory, segment) = (directory.to_path_buf(), self.segment.file_name());
+        let directory = directory.to_path_buf();
+        let segment = self.segment.file_name();
         let Some(last) = segments().max() else {
             return Err(IncompleteWalError::NoWal { directory, segment });
         };
@@ -204,7 +205,8 @@ impl NewestSegmentFile {
         wal: &Path,
     ) -> Result<NewestSegmentFile, IncompleteWalError> {
         let names = list(disk, directory)?;
-        let (tracked, term) = (NewestSegmentMarkerName::among(&names), StoredTerm::read(disk, wal)?);
+        let tracked = NewestSegmentMarkerName::among(&names);
+        let term = StoredTerm::read(disk, wal)?;
         if let Some(tracked) = tracked {
             tracked.verify(disk, wal)?;
         }

@@ -297,7 +297,8 @@ impl<'a> CallAuth<'a> {
 
     /// The caller's name for logs: its user, or else the name in its certificate, which no metadata can hide.
     pub(crate) fn logged_name(self) -> String {
-        let (user, state) = (self.user_name(), self.calls.get(self.caller));
+        let user = self.user_name();
+        let state = self.calls.get(self.caller);
         match state.and_then(|state| state.certificate.as_deref()) {
             Some(certificate) if user.is_empty() => certificate.to_string(),
             _ => user,
@@ -354,7 +355,8 @@ impl<'a> CallAuth<'a> {
         let token = self.credentials()?.token.as_ref()?;
         let index = self.index.pin();
         let principal = self.principal(index.view().permissions.as_ref()?).ok()?;
-        let (name, since) = (principal.name.into(), principal.account()?.since);
+        let name = principal.name.into();
+        let since = principal.account()?.since;
         Some(Credentials {
             token: Some(token.clone()),
             pinned: Some(UserAtCallStart { name, since }),

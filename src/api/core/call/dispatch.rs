@@ -71,7 +71,8 @@ struct CallMetadata<'a> {
 
 impl<'a> CallMetadata<'a> {
     fn parse(metadata: &Metadata<'a>) -> CallMetadata<'a> {
-        let (mut found, mut authorization) = (CallMetadata::default(), None);
+        let mut found = CallMetadata::default();
+        let mut authorization = None;
         for (name, value) in metadata.as_sent() {
             let first = match name {
                 b"client-api-version" => &mut found.version,
@@ -241,7 +242,8 @@ impl RequestHandler for ApiCore {
         let Some(state) = self.calls.get_mut(caller) else {
             return;
         };
-        let (method, has_version) = (state.method, state.has_version);
+        let method = state.method;
+        let has_version = state.has_version;
         // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
         let is_delayed = || self.admission.permit(state, now) == Permit::Delayed;
         let wants_leader = state.wants_leader && !(state.is_go_client && is_delayed());
@@ -287,7 +289,8 @@ impl RequestHandler for ApiCore {
         let Some(state) = self.calls.get_mut(caller) else {
             return;
         };
-        let (method, has_message) = (state.method, !matches!(state.request, RequestState::Awaiting));
+        let method = state.method;
+        let has_message = !matches!(state.request, RequestState::Awaiting);
         if let Some(message) = self.calls.release(caller) {
             return self.dispatch(net, caller, method, message);
         }
@@ -559,7 +562,8 @@ impl ApiCore {
         if self.delayed.is_empty() {
             return;
         }
-        let (now, timeout) = (net.now(), self.env.settings.requests.timeout);
+        let now = net.now();
+        let timeout = self.env.settings.requests.timeout;
         let applied_index = self.reads.index.pin().view().applied_index;
         let can_serve = |admission: &CallAdmission, state: &CallState, request: &DelayedRequest| match request.awaited {
             Awaited::Readiness => admission.permit(state, now) != Permit::Delayed,
@@ -589,7 +593,8 @@ impl ApiCore {
     }
 
     fn resume(&mut self, net: &mut Net, request: DelayedRequest) {
-        let (caller, method) = (request.caller, request.method);
+        let caller = request.caller;
+        let method = request.method;
         let Some(message) = request.message else {
             return self.half_closed(net, caller.call, caller.tag);
         };

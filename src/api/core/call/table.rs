@@ -314,8 +314,11 @@ impl Calls {
         result: Result<usize, &Status>,
     ) -> Option<Method> {
         let state = self.get_mut(caller)?;
-        let (method, writable, times) = (state.method, state.writable.take(), state.times);
-        let (progress, response_length) = (state.progress, state.response_length);
+        let method = state.method;
+        let writable = state.writable.take();
+        let times = state.times;
+        let progress = state.progress;
+        let response_length = state.response_length;
         let has_request = !matches!(state.request, RequestState::Awaiting);
         let span_context = state.span_context.take();
         self.lease_requests -= state.leases.count();

@@ -25,7 +25,8 @@ impl CallParts<'_> {
     /// The delta entry for `entry`, if it is worth proposing. A base that is not in memory is not waited for.
     pub(in crate::core) fn encode_delta(&mut self, caller: Caller, entry: &[u8], put: &GuardedPut) -> Option<Bytes> {
         let pinned = self.reads.index.pin();
-        let (view, key) = (pinned.view(), &entry[put.key.clone()]);
+        let view = pinned.view();
+        let key = &entry[put.key.clone()];
         // Apply refuses a caller who may not read the key, but the size of its delta, which shows in the metrics, would
         // let it guess the value piece by piece (safety rule 47).
         if let Some(permissions) = &view.permissions {

@@ -137,7 +137,8 @@ impl CallParts<'_> {
         let mut fresh = std::mem::take(&mut self.log.outbox.fresh);
         fresh.drain(..).for_each(|proposal| self.send_proposal(net, proposal));
         let leads = self.leads();
-        let (outbox, now) = (&mut self.log.outbox, net.now());
+        let outbox = &mut self.log.outbox;
+        let now = net.now();
         outbox.fresh = fresh;
         outbox.detect_stall(now);
         outbox.led = leads;
@@ -185,7 +186,8 @@ async fn send_after_draining(core: CoreHandle) {
     if !refill.is_zero() {
         serve::sleep(refill).await;
     }
-    let (mut received, mut quiet_iterations) = (0, 0);
+    let mut received = 0;
+    let mut quiet_iterations = 0;
     for _ in 0..STALE_INPUT_ITERATIONS_MAX {
         serve::next_iteration().await;
         let total = core.with_net(|net| net.statistics().received_bytes);

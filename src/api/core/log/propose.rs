@@ -145,7 +145,8 @@ impl CallParts<'_> {
         mut request: Propose,
         payload: WriteRequest,
     ) -> Result<(), Status> {
-        let (mut flow, bytes) = (self.calls.flow_of(caller), request.payload.len());
+        let mut flow = self.calls.flow_of(caller);
+        let bytes = request.payload.len();
         if request.cost.is_costly(bytes) {
             flow = flow.of_costly_writes();
         }
@@ -221,7 +222,8 @@ impl CallParts<'_> {
     /// Applies backpressure to a proposal that waits for its turn.
     fn admit(&mut self, net: &mut Net, caller: Caller, flow: Flow, bytes: usize) -> Result<ProposalTicket, Status> {
         let ticket = self.ticket(net, Some(caller), BacklogShare::queued(flow, bytes))?;
-        let (connection, now) = (caller.call.connection, net.now());
+        let connection = caller.call.connection;
+        let now = net.now();
         let is_stale = self.log.outbox.is_stale(connection, now);
         match self.log.writes.check(flow, bytes, connection, is_stale, now) {
             Backpressure::Accept => {}
@@ -236,7 +238,8 @@ impl CallParts<'_> {
 
     /// Fails if the client has gone, or a hard limit is reached.
     fn ticket(&self, net: &Net, caller: Option<Caller>, share: BacklogShare) -> Result<ProposalTicket, Status> {
-        let (mut origin, mut left) = (caller, self.env.settings.requests.timeout);
+        let mut origin = caller;
+        let mut left = self.env.settings.requests.timeout;
         if let Some(caller) = caller {
             let mut state = self.calls.get(caller).ok_or_else(error::canceled)?;
             if let Some(parent) = state.parent {
@@ -274,7 +277,8 @@ impl CallParts<'_> {
 
     /// Reads the connections again whose flows are back below their limit.
     pub(in crate::core) fn resume_writers(&mut self, net: &mut Net) {
-        let (log, now) = (&mut self.log, net.now());
+        let log = &mut self.log;
+        let now = net.now();
         log.writes.exchange(&self.env.settings.flow.member_backlog);
         log.writes.resume(now, |connection| {
             log.outbox.resumed(connection, now);

@@ -150,7 +150,9 @@ impl Auditor {
 
     /// The request of an audited call has arrived.
     pub(in crate::core) fn received(&mut self, state: &CallState, user: &str, message: &Bytes, max_txn: usize) {
-        let (mut fields, mut txn, mut audited_range) = (AuditFields::new(), None, None);
+        let mut fields = AuditFields::new();
+        let mut txn = None;
+        let mut audited_range = None;
         if state.method == Method::Txn {
             txn = decode_txn(message.clone(), max_txn).ok();
             audited_range = txn.as_ref().and_then(|txn| self.filter.first_range_of(txn));
@@ -415,7 +417,8 @@ mod tests {
             };
             (0..REFUSALS).for_each(|_| auditor.send(refusal(), None, None));
             assert_eq!(auditor.counters.dropped(), 0);
-            let (queued, mut whole) = (receiver.pop().unwrap(), refusal());
+            let queued = receiver.pop().unwrap();
+            let mut whole = refusal();
             whole.time = queued.time;
             let [line, expected] = [&*queued, &whole].map(|record| {
                 let mut line = String::new();

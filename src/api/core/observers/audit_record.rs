@@ -124,11 +124,9 @@ impl AuditRecord {
         // Writing to a `String` cannot fail.
         let _ = write!(out, r#"{{"time":"{}","#, timestamp(self.time));
         write_field(out, "user", &self.user, text_max);
-        let (address, call, result) = (
-            address_text(self.address),
-            self.method.name(),
-            CODES[self.code as usize],
-        );
+        let address = address_text(self.address);
+        let call = self.method.name();
+        let result = CODES[self.code as usize];
         let _ = write!(out, r#","address":"{address}","call":"{call}","result":"{result}""#);
         for (name, value) in &self.fields {
             out.push(',');
@@ -280,7 +278,8 @@ pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<A
         Method::MoveLeader => vec![("member", Id(decoded::<pb::MoveLeaderRequest>(message)?.target_id))],
         Method::Alarm => {
             let alarm: pb::AlarmRequest = decoded(message)?;
-            let (action, kind) = (alarm.action().as_str_name(), alarm.alarm().as_str_name());
+            let action = alarm.action().as_str_name();
+            let kind = alarm.alarm().as_str_name();
             vec![
                 ("action", Word(action)),
                 ("alarm", Word(kind)),

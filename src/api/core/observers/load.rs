@@ -284,7 +284,8 @@ impl LoadAccounting {
     }
 
     pub(super) fn record(&mut self, sample: &SampledGrpcCall<'_>) {
-        let (method, totals) = (sample.method.name(), &sample.totals);
+        let method = sample.method.name();
+        let totals = &sample.totals;
         if let (Some(metrics), Some(key)) = (&mut self.metrics, sample.key)
             && let Some(position) = PREFIX_METHODS.iter().position(|name| *name == method)
         {

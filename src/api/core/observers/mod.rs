@@ -104,7 +104,8 @@ impl CallObservers {
     /// Passes a call's completion to the audit log and `request stats`; `result` is the response size in bytes, or the
     /// error. If the client has canceled the call, this is called again when its handler has finished.
     pub(super) fn completed(&mut self, calls: &Calls, caller: Caller, now: Duration, result: Result<usize, &Status>) {
-        let (state, request) = (calls.get(caller), keyed_request(calls, caller));
+        let state = calls.get(caller);
+        let request = keyed_request(calls, caller);
         if let Some(auditor) = &mut self.auditor {
             auditor.completed(caller.call, state, request.map(|(start, _)| start), result.err());
         }

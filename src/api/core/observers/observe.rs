@@ -83,7 +83,8 @@ impl CallParts<'_> {
         while let Some(request) = self.observers.load.next_request() {
             // First account for the bytes that watches have already sent, so that the new measurement excludes them.
             self.record_watch_traffic(watches);
-            let (duration, report) = (request.duration, request.report.clone());
+            let duration = request.duration;
+            let report = request.report.clone();
             if let Some(core) = self.env.handle()
                 && self.observers.load.start(request)
             {
@@ -117,7 +118,8 @@ impl CallParts<'_> {
         if state.method.streams_requests() {
             return;
         }
-        let (sent, took) = (result.unwrap_or(0).max(state.response_length), state.times.took(now));
+        let sent = result.unwrap_or(0).max(state.response_length);
+        let took = state.times.took(now);
         if let Some(weight) = (self.observers.load).sample(state.method, state.request_length + sent, took) {
             (self.observers).record_sampled_call(self.calls, caller, weight, now, result);
         }

@@ -91,7 +91,8 @@ impl RequestStats {
         if !state.method.is_unary() {
             return;
         }
-        let (size, sent) = (state.request_length as i64, result.unwrap_or(0) as i64);
+        let size = state.request_length as i64;
+        let sent = result.unwrap_or(0) as i64;
         let ((request_count, request_size), response_count, response_size) = match self.calls.remove(&state.call) {
             None => ((-1, -1), -1, -1),
             Some(figures) => match figures.method {

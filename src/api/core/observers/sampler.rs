@@ -121,7 +121,8 @@ mod tests {
             ..CallSampler::default()
         };
         // Two clients alternate, which would defeat a sampler that takes every n-th call.
-        let (mut estimates, mut samples) = ([0; 2], 0);
+        let mut estimates = [0; 2];
+        let mut samples = 0;
         for period in 1..=50 {
             for call in 0..20_000 {
                 let weight = sampler.sample(Method::Put);

@@ -134,7 +134,8 @@ impl Tracer {
 fn parse_traceparent(text: &[u8]) -> Option<SpanContext> {
     let mut parts = text.split(|byte| *byte == b'-');
     let [version] = parse_hex(parts.next()?)?;
-    let (trace, parent) = (parse_hex(parts.next()?)?, parse_hex(parts.next()?)?);
+    let trace = parse_hex(parts.next()?)?;
+    let parent = parse_hex(parts.next()?)?;
     let [flags] = parse_hex(parts.next()?)?;
     // Later versions of `traceparent` may append fields.
     let is_known = match version {
@@ -200,7 +201,8 @@ mod tests {
 
     #[test]
     fn traceparent_is_parsed_like_opentelemetry() {
-        let (trace, span) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+        let trace = "0af7651916cd43dd8448eb211c80319c";
+        let span = "b7ad6b7169203331";
         let table = [
             (format!("00-{trace}-{span}-01"), Some(1)),
             (format!("00-{trace}-{span}-03"), Some(3)),

@@ -327,7 +327,8 @@ impl Watches {
         metrics: &CoreMetrics,
     ) {
         let now = net.now();
-        let (started_at, before) = (Instant::now(), self.hub.counters());
+        let started_at = Instant::now();
+        let before = self.hub.counters();
         let mut sink = GrpcWatchSink::new(net, &self.callers, &mut self.sent_bytes, metrics);
         self.hub.set_key_bytes_max(self.keys.limit());
         match request {
@@ -382,7 +383,8 @@ impl Watches {
             corrupt_pages: std::mem::take(&mut self.corrupt_pages),
             protected_from: self.protected_from,
         };
-        let (started_at, before) = (Instant::now(), self.hub.counters());
+        let started_at = Instant::now();
+        let before = self.hub.counters();
         let mut sink = GrpcWatchSink::new(net, &self.callers, &mut self.sent_bytes, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
         sink.request_writable();

@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn values_are_released_at_their_last_byte_however_the_text_is_cut() {
-        let (first, second) = (r#"{"a":{"b":"}\"{\\"},"c":[{}]}"#, r#"{"d":"]"}"#);
+        let first = r#"{"a":{"b":"}\"{\\"},"c":[{}]}"#;
+        let second = r#"{"d":"]"}"#;
         let text = format!("{first}{second}");
         for cut in 0..=text.len() {
             let mut splitter = JsonSplitter::default();

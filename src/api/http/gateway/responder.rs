@@ -204,7 +204,8 @@ impl HttpResponseWriter {
 
     /// Sends the rest of the response, or the error.
     pub(super) fn end(self, result: Result<(), StreamError>) {
-        let (exchange, is_stream) = (self.exchange, self.is_stream);
+        let exchange = self.exchange;
+        let is_stream = self.is_stream;
         let (last, is_whole) = match result {
             Ok(()) if is_stream => (Response::empty(200), true),
             Ok(()) => (ok_response(self.out), true),
@@ -247,7 +248,8 @@ pub(super) async fn send_buffered(
     grant: &mut ReadMemoryReservation,
 ) -> Result<(), StreamError> {
     core.with_net(|net| net.send_response_part(exchange, text.as_bytes()))?;
-    let (stall, mut kept) = (Duration::from_secs(HTTP_STALL_SECONDS), None);
+    let stall = Duration::from_secs(HTTP_STALL_SECONDS);
+    let mut kept = None;
     while (serve::timeout(stall, drained(core, exchange)).await).is_none() {
         grant.end_overdraft();
         kept = kept.or_else(|| grant.keep_stalled());

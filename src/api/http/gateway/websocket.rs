@@ -255,7 +255,8 @@ impl UpgradedConnection {
                     self.unfinished = self.unfinished.saturating_sub(length);
                 }
                 Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let (exchange, unfinished) = (self.exchange, self.unfinished);
+                    let exchange = self.exchange;
+                    let unfinished = self.unfinished;
                     let received = self.core.with_net(|net| net.take_received(exchange, unfinished))?;
                     if received.is_empty() {
                         return Ok(None);
@@ -323,7 +324,8 @@ impl UpgradedConnection {
     }
 
     fn flush(&mut self) -> Result<(), StreamError> {
-        let (exchange, output) = (self.exchange, std::mem::take(&mut self.wire.output));
+        let exchange = self.exchange;
+        let output = std::mem::take(&mut self.wire.output);
         if !output.is_empty() {
             self.core.with_net(|net| net.send_response_part(exchange, &output))?;
         }

@@ -101,7 +101,8 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 
 /// The use and limit of each part of the memory budget that belongs to the log core. The limit for the event window
 /// includes the limit for records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
-    let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
+    let limits = &memory.limits;
+    let CacheUsage { bytes, capacity, .. } = memory.cache;
     let window = limits.window as u64 + limits.unstored_max;
     // The index is charged extra for short keys, to leave room for their deletion, so their limit is lower.
     let index_max = limits.index_max as f64 * (memory.index as f64 / memory.index_charged as f64).min(1.0);

@@ -343,7 +343,8 @@ fn put_store(reads: &ReadPath, text: &mut MetricsText, status: &Status) {
 }
 
 fn live_keys(index: &SharedKeyIndex<View>) -> u64 {
-    let (mut start, mut total) = (Vec::new(), 0);
+    let mut start = Vec::new();
+    let mut total = 0;
     loop {
         let pinned = index.pin();
         let (count, resume) = pinned.count(&start, RangeEnd::Unbounded, pinned.view().revision);
@@ -482,7 +483,8 @@ fn put_leases(text: &mut MetricsText, status: &Status, registry: &Registry) {
 }
 
 fn put_health(text: &mut MetricsText, registry: &Registry) {
-    let (healthy, unhealthy) = (registry.sum(|core| &core.healthy), registry.sum(|core| &core.unhealthy));
+    let healthy = registry.sum(|core| &core.healthy);
+    let unhealthy = registry.sum(|core| &core.unhealthy);
     text.single(
         "etcd_server_health_success",
         Counter,

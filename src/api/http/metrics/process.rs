@@ -12,9 +12,12 @@ pub static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 /// All series about the process and about scrapes.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
     let process = ProcessStats::read();
-    let (descriptors, limit) = (process.descriptors as f64, process.descriptors_max);
-    let (resident, address_space) = (process.resident_bytes as f64, process.virtual_bytes as f64);
-    let (received, sent) = (process.network_received_bytes, process.network_sent_bytes);
+    let descriptors = process.descriptors as f64;
+    let limit = process.descriptors_max;
+    let resident = process.resident_bytes as f64;
+    let address_space = process.virtual_bytes as f64;
+    let received = process.network_received_bytes;
+    let sent = process.network_sent_bytes;
     put_numbers(
         text,
         &[

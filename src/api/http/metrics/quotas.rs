@@ -19,7 +19,8 @@ pub(super) fn put(text: &mut MetricsText, report: &QuotaReport, listed: Option<&
     let mut family = |name, help, value: fn(&Quota, &QuotaPrefixUsage) -> Option<u64>| {
         text.family(name, Gauge, help);
         for (quota, status) in quotas() {
-            let (pattern, mut seen) = (printable(&quota.prefix), BTreeSet::new());
+            let pattern = printable(&quota.prefix);
+            let mut seen = BTreeSet::new();
             for usage in &status.fullest {
                 let is_listed = listed.is_some_and(|listed| listed.lists(&usage.prefix));
                 let prefix = if is_listed { &usage.prefix } else { &quota.prefix };

@@ -75,7 +75,8 @@ pub(super) fn put_volumes(text: &mut MetricsText, volumes: &[VolumeUsage]) {
 }
 
 fn put_deltas(text: &mut MetricsText, status: &Status) {
-    let (entries, saved) = (status.counters.delta_entries, status.counters.delta_saved_bytes);
+    let entries = status.counters.delta_entries;
+    let saved = status.counters.delta_saved_bytes;
     let help = "Applied log entries that were delta entries.";
     text.single("ringd_delta_entries_total", Counter, help, entries as f64);
     let help = "Bytes by which the applied delta entries were shorter than the originals.";

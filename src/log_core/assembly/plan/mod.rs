@@ -154,7 +154,8 @@ impl KnownPeers {
     /// cluster. The cluster with the lower rank (`MemberReport::outranks`) withdraws. The other withdraws only if the
     /// first has not done so, which keeps them from both serving even if only one of them knows of the other.
     fn yields_to_rival(&mut self, own: &MemberReport, now: Duration) -> bool {
-        let (mut has_rival, mut is_urgent) = (false, !self.is_reached);
+        let mut has_rival = false;
+        let mut is_urgent = !self.is_reached;
         let is_starting = now < self.started_at + SETTLED_PEER_PAUSE;
         for peer in &mut self.peers {
             let Some(other) = peer.report() else {

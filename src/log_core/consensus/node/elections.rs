@@ -41,7 +41,8 @@ impl Node {
 
     /// How many voters campaign before this one if the leader is lost; `None` unless it is a voter that follows one.
     pub(crate) fn campaign_rank(&self) -> Option<usize> {
-        let (own, leader) = (self.id(), self.leader());
+        let own = self.id();
+        let leader = self.leader();
         let voters = &self.conf_state().voters;
         if leader == 0 || leader == own || !voters.contains(&own) {
             return None;
@@ -115,7 +116,8 @@ impl Node {
     /// requests cross, one withdraws, or both would vote for themselves. A follower that must refuse because its log is
     /// longer asks for pre-votes at once, if it has lost the leader too.
     pub(super) fn step_pre_vote(&mut self, request: Message) {
-        let (log, rival_log) = (&self.raw.raft.raft_log, (request.log_term, request.index));
+        let log = &self.raw.raft.raft_log;
+        let rival_log = (request.log_term, request.index);
         let own_log = (log.last_term(), log.last_index());
         let is_better = self.is_better_candidate(&request);
         let is_for_next_term = request.term.checked_sub(1) == Some(self.term());

@@ -337,7 +337,8 @@ impl Node {
         let Some(progress) = self.raw.raft.prs().get(id) else {
             return;
         };
-        let (store, matched) = (self.raw.store(), progress.matched.max(acknowledged));
+        let store = self.raw.store();
+        let matched = progress.matched.max(acknowledged);
         let bytes_max = if matched >= self.raw.raft.raft_log.committed {
             RAFT_INFLIGHT_UNCOMMITTED_BYTES_MAX
         } else {
@@ -768,7 +769,9 @@ impl Node {
     /// On a leader: a one-line summary of the followers' progress, for simulations.
     pub fn describe_progress(&self) -> String {
         let lines = self.raw.raft.prs().iter().map(|(id, progress)| {
-            let (state, matched, next) = (progress.state, progress.matched, progress.next_idx);
+            let state = progress.state;
+            let matched = progress.matched;
+            let next = progress.next_idx;
             format!("{id} {state:?} {matched}<{next} pending {}", progress.pending_snapshot)
         });
         if self.is_leader() {

@@ -12,7 +12,9 @@ impl Node {
     /// Steps an append. One that only raises the commit index gets no response, which would repeat the previous one.
     /// If the previous one was lost, the leader asks again after its next heartbeat, with the same commit index.
     pub(super) fn step_append(&mut self, append: Message) {
-        let (is_empty, commit, queued) = (append.entries.is_empty(), self.commit_index(), self.raw.raft.msgs.len());
+        let is_empty = append.entries.is_empty();
+        let commit = self.commit_index();
+        let queued = self.raw.raft.msgs.len();
         self.step_raft(append);
         let [response] = &self.raw.raft.msgs[queued..] else {
             return;

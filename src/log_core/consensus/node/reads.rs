@@ -80,7 +80,8 @@ impl Node {
             read.req.entries.len() > 1 && self.is_read_quorum(|id| id == read.req.from || read.acks.contains(&id))
         });
         if is_confirmed && let Some(read) = self.raw.raft.read_only.pending_read_index.get_mut(&context[..]) {
-            let (to, index) = (read.req.from, read.index);
+            let to = read.req.from;
+            let index = read.index;
             let entries = read.req.entries.split_off(1);
             self.respond_to_read(to, index, entries);
         }

@@ -79,7 +79,8 @@ impl Node {
             receipt.set_msg_type(MessageType::MsgAppendResponse);
             return self.step(receipt);
         }
-        let (last, commit) = (self.last_index(), self.commit_index());
+        let last = self.last_index();
+        let commit = self.commit_index();
         let is_current = self.is_leader() && receipt.term == self.term() && receipt.index <= last;
         let raft = &mut self.raw.raft;
         let Some(progress) = raft.mut_prs().get_mut(receipt.from).filter(|_| is_current) else {

@@ -76,7 +76,8 @@ fn defragmentation_works_on_a_full_disk() {
     let mut harness = fragmented();
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
     assert!((0..100_000).any(|_| iterate(&mut harness)) && !has_secret(&mut harness));
-    let (size, in_use) = (harness.core.pages().size(), harness.core.pages().size_in_use());
+    let size = harness.core.pages().size();
+    let in_use = harness.core.pages().size_in_use();
     assert!(size <= in_use + in_use / 10, "{size} bytes for {in_use}");
 }
 

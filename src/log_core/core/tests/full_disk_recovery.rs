@@ -111,7 +111,8 @@ impl FullDiskMember {
 
     /// Kills the member `iterations` loop iterations into whatever is due next, and restarts it.
     fn crash_after(mut self, iterations: u64) -> FullDiskMember {
-        let (harness, mut completions) = (&mut self.harness, Vec::new());
+        let harness = &mut self.harness;
+        let mut completions = Vec::new();
         for _ in 0..iterations {
             harness.disk.poll(&mut completions);
             let is_idle = completions.is_empty();
@@ -281,7 +282,8 @@ fn a_member_recovers_with_any_layout_and_any_timing_of_crashes() {
             gap: run * pick(&[4, 9]),
         };
         let sizes = [20_000, 70_000, LARGE_VALUE_BYTES];
-        let (before, after) = (pick(&sizes), pick(&sizes));
+        let before = pick(&sizes);
+        let after = pick(&sizes);
         let mut member = FullDiskMember::new(layout, pick(&[0, 100 << 10, MIB, 3 * MIB]));
         // Each stage of the scenario is followed by a pause, crashes, or neither.
         for stage in 0..6 {

@@ -72,7 +72,8 @@ fn a_commit_is_as_slow_as_its_last_write() {
             };
             harness.complete_io();
         }
-        let (whole, commit) = (harness.now - began, harness.core.cx.counters.commits.buckets().sum);
+        let whole = harness.now - began;
+        let commit = harness.core.cx.counters.commits.buckets().sum;
         assert!(whole > 30 * iteration, "{whole:?}");
         assert_eq!(commit, if slow { 0.3 } else { 0.01 }, "of {whole:?}");
     }

@@ -137,7 +137,8 @@ fn pass_finds_a_flipped_bit_in_exactly_the_live_pages() {
     }
     harness.pass(Duration::from_secs(1));
     assert!(harness.core.pages().dictionary_usage().bytes > 0);
-    let (mut trees, mut metadata) = (0, 0);
+    let mut trees = 0;
+    let mut metadata = 0;
     for page in 0..harness.core.pages().size() / PAGE_BYTES as u64 + 20 {
         let offset = page * PAGE_BYTES as u64 + random.below(PAGE_BYTES as u64);
         flip(&mut harness, PAGE_FILE.as_ref(), offset);
@@ -160,7 +161,8 @@ fn rule_42_reused_pages_and_released_segments_are_no_findings() {
     boot.replica.wal.max_wals = 1;
     let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
     let mut random = SeededRng::new(1);
-    let (mut changed_pages, mut removed_segments) = (0, 0);
+    let mut changed_pages = 0;
+    let mut removed_segments = 0;
     for _ in 0..40 {
         let findings = scrub_with(&mut harness, |harness, path, range| {
             if random.below(4) > 0 {

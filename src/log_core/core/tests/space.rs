@@ -82,7 +82,8 @@ impl LogCoreHarness<FaultyDisk> {
 
     /// The number of checkpoints while `time` passes.
     fn checkpoints_in(&mut self, time: Duration) -> u64 {
-        let (before, until) = (self.core.pages().root().generation(), self.now + time);
+        let before = self.core.pages().root().generation();
+        let until = self.now + time;
         while self.now < until {
             self.pass(TICK);
         }
@@ -307,7 +308,8 @@ fn idle_member_shrinks_its_file_after_the_migration() {
     let half_random = |_| Vec::from_iter((0..VALUE_BYTES).map(|at| if at < 1500 { rand::random() } else { 0u8 }));
     let mut harness = upgraded(half_random, |_| None);
     harness.checkpoints_in(CHECKPOINT_INTERVAL / 2);
-    let (size, in_use) = (harness.core.pages().size(), harness.core.pages().size_in_use());
+    let size = harness.core.pages().size();
+    let in_use = harness.core.pages().size_in_use();
     assert!(in_use < (UNCOMPRESSED_KEYS * VALUE_BYTES * 2 / 3) as u64, "{in_use}");
     assert!(size < in_use * 13 / 10, "{in_use} of {size} bytes are in use");
     harness.checkpoints_in(LONG);

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn wait_doubles_with_each_repeated_setback_up_to_the_limit() {
-        let (mut backoff, second) = (LeadershipBackoff::default(), Duration::from_secs(1));
+        let mut backoff = LeadershipBackoff::default();
+        let second = Duration::from_secs(1);
         let mut waits = Vec::new();
         for _ in 0..9 {
             waits.push(backoff.eligible_at(7, Duration::ZERO, second).as_secs());

@@ -22,7 +22,8 @@ impl LoggedMembershipNotices {
             let Some(profile) = profiles.get(member.id) else {
                 continue;
             };
-            let (role, priority) = (profiles.role(member), profile.leader_priority);
+            let role = profiles.role(member);
+            let priority = profile.leader_priority;
             if self.roles.insert(member.id, (role, priority)) != Some((role, priority)) {
                 tracing::info!(
                     member = format!("{:x}", member.id),

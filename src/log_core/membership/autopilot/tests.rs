@@ -52,7 +52,8 @@ impl Situation {
             standby_delay: Duration::from_secs(1),
             ..MembershipConfig::default()
         };
-        let (mut members, mut alarms) = (Members::default(), Alarms::default());
+        let mut members = Members::default();
+        let mut alarms = Alarms::default();
         let mut profiles = Profiles::new(Profile::new(1, &config));
         for id in 1..=5 {
             let is_learner = id > 3;

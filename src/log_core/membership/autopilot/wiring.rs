@@ -71,7 +71,8 @@ impl Membership {
         if self.needs_profiles(cx) {
             self.leadership.raft_status().request_profiles();
         }
-        let (node, members) = (cx.replica.node(), cx.state.members());
+        let node = cx.replica.node();
+        let members = cx.state.members();
         let may_act = node.is_leader() && cx.state.applied_term() == node.term() && !is_leaving;
         let reads = requests.reads_mut();
         let Some(action) = self.autopilot.poll(node, &cx.state, may_act, reads, now) else {

@@ -104,7 +104,8 @@ impl<'a> SupportFacts<'a> {
         let stored_index = store.root().fields().applied_index;
         let mut needed_index = 0;
         for mut message in node.take_messages() {
-            let (kind, ended_at) = (message.get_msg_type(), self.last_unreadable_index(message.to));
+            let kind = message.get_msg_type();
+            let ended_at = self.last_unreadable_index(message.to);
             let is_withheld = match kind {
                 MessageType::MsgAppend => message.index < ended_at,
                 MessageType::MsgSnapshot => stored_index < ended_at,

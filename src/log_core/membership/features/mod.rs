@@ -102,8 +102,10 @@ mod tests {
 
     #[test]
     fn features_follow_the_least_capable_member() {
-        let (all, none) = (FeatureSet::ALL, FeatureSet::NONE);
-        let (mut members, mut support) = (Members::default(), FeatureSupport::new(all));
+        let all = FeatureSet::ALL;
+        let none = FeatureSet::NONE;
+        let mut members = Members::default();
+        let mut support = FeatureSupport::new(all);
         let member = |id| Member {
             id,
             ..Member::default()

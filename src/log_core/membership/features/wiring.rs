@@ -35,7 +35,8 @@ impl Membership {
         requests: &mut Requests,
         now: Duration,
     ) {
-        let (node, members) = (cx.replica.node(), cx.state.members());
+        let node = cx.replica.node();
+        let members = cx.state.members();
         let is_settled = !node.has_pending_conf_change() && node.transferee().is_none();
         if node.leader() == 0 || cx.state.applied_term() != node.term() || !is_settled || health.is_stopping() {
             return;

@@ -38,7 +38,8 @@ impl Membership {
 
     /// Whether the running process of the peer `id` is known to take large writes.
     pub(crate) fn takes_large_writes(&self, id: u64) -> bool {
-        let (since, profile) = (self.connected.since(id), self.autopilot.last_profile(id));
+        let since = self.connected.since(id);
+        let profile = self.autopilot.last_profile(id);
         (since.zip(profile)).is_some_and(|(since, (profile, at))| since <= *at && profile.space.takes_large_writes)
     }
 

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn consumed_input_leaves_its_buffer_to_the_next_read() {
-        let (mut input, buffer) = (InputBuffer::default(), Bytes::from(vec![7; 12]));
+        let mut input = InputBuffer::default();
+        let buffer = Bytes::from(vec![7; 12]);
         input.receive(buffer.clone());
         assert!(input.number().is_some() && !buffer.is_unique());
         assert!(input.piece(4).is_some() && buffer.is_unique());

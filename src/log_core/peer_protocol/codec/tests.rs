@@ -68,7 +68,9 @@ fn contiguous_appends_use_the_compact_encoding() {
         append(4, 4, 5, vec![]),
         append(4, 4, 5, vec![]),
     ];
-    let (mut encoder, mut stream, mut starts) = (MsgAppStreamEncoder::default(), Vec::new(), Vec::new());
+    let mut encoder = MsgAppStreamEncoder::default();
+    let mut stream = Vec::new();
+    let mut starts = Vec::new();
     for message in &messages {
         starts.push(stream.len());
         encoder.encode(message, &mut stream).unwrap();
@@ -177,8 +179,12 @@ proptest! {
         steps in vec((0..4u8, 0..5usize, 0..3u64), 1..30),
         lengths in vec(1..300usize, 1..6),
     ) {
-        let (mut term, mut log_term, mut index) = (1, 1, 5);
-        let (mut encoder, mut stream, mut expected) = (MsgAppStreamEncoder::default(), Vec::new(), Vec::new());
+        let mut term = 1;
+        let mut log_term = 1;
+        let mut index = 5;
+        let mut encoder = MsgAppStreamEncoder::default();
+        let mut stream = Vec::new();
+        let mut expected = Vec::new();
         for (jump, count, back) in steps {
             match jump {
                 0 => term += 1,

@@ -113,7 +113,8 @@ impl MessageGenerator<'_> {
 
     fn snapshot(&mut self, message: &Message) -> Option<Snapshot> {
         let mut ids = |limit: u8| (0..self.byte() % limit).map(|_| self.member()).collect::<Vec<_>>();
-        let (voters, learners) = (ids(5), ids(3));
+        let voters = ids(5);
+        let learners = ids(3);
         let odd = self.byte() > 240;
         let conf_state = ConfState {
             voters,

@@ -29,7 +29,8 @@ pub fn streams(input: &[u8]) {
         }
         assert_eq!(message_stream(&written, 64), messages);
     } else {
-        let (mut encoder, mut written) = (MsgAppStreamEncoder::default(), Vec::new());
+        let mut encoder = MsgAppStreamEncoder::default();
+        let mut written = Vec::new();
         let counts = |message: &&Message| message.index < u64::MAX / 2;
         let messages: Vec<_> = messages.iter().take_while(counts).cloned().collect();
         for message in &messages {
@@ -52,7 +53,8 @@ pub fn streams(input: &[u8]) {
 }
 
 fn message_stream(stream: &[u8], length: usize) -> Vec<Message> {
-    let (mut decoder, mut messages) = (MessageDecoder::default(), Vec::new());
+    let mut decoder = MessageDecoder::default();
+    let mut messages = Vec::new();
     for piece in stream.chunks(length) {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {
@@ -68,7 +70,8 @@ fn message_stream(stream: &[u8], length: usize) -> Vec<Message> {
 }
 
 fn append_stream(stream: &[u8], length: usize) -> Vec<Message> {
-    let (mut decoder, mut messages) = (MsgAppStreamDecoder::new(1, 2), Vec::new());
+    let mut decoder = MsgAppStreamDecoder::new(1, 2);
+    let mut messages = Vec::new();
     for piece in stream.chunks(length) {
         decoder.receive(Bytes::copy_from_slice(piece));
         loop {

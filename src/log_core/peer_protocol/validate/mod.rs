@@ -159,7 +159,8 @@ fn check_entry_sequence(message: &Message) -> Result<(), InvalidMessage> {
             message.index, message.log_term, message.term
         ));
     }
-    let (mut index, mut term) = (message.index, message.log_term.max(1));
+    let mut index = message.index;
+    let mut term = message.log_term.max(1);
     for entry in &message.entries {
         index += 1;
         if entry.index != index {

@@ -165,7 +165,8 @@ fn import_database<D: Disk>(
         compression,
         ..pages::Options::new(0..OPERATIONS as u64, SKIP_SECRETS)
     };
-    let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
+    let database = directory.join(SNAPSHOT_FILE);
+    let pages = directory.join(RECEIVED_FILE);
     let mut import = EtcdDbImporter::new(disk, &database, &pages, options)?;
     let metadata = snapshot.get_metadata();
     let conf_state = ConfState {
@@ -189,7 +190,8 @@ fn import_database<D: Disk>(
 
 /// Durably renames [`RECEIVED_FILE`] to [`INSTALLING_FILE`].
 pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> SnapshotStagingResult {
-    let (from, to) = (directory.join(RECEIVED_FILE), directory.join(INSTALLING_FILE));
+    let from = directory.join(RECEIVED_FILE);
+    let to = directory.join(INSTALLING_FILE);
     if let Err(error) = disk.call(Operation::Rename { from, to }) {
         return SnapshotStagingResult::Failed(error.to_string());
     }

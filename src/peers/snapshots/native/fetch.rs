@@ -130,7 +130,9 @@ struct ReceivedParts {
 
 impl ReceivedParts {
     async fn read(stream: &mut IncomingPageStream, gives_up: &dyn Fn() -> bool) -> ReceivedParts {
-        let (mut parts, mut bytes, mut end) = (Vec::new(), 0, None);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        let mut end = None;
         while bytes < SNAPSHOT_WRITE_BYTES && parts.len() < RECEIVED_PARTS_MAX && end.is_none() {
             let part = await_sender(stream.next_part(), gives_up).await;
             match part.unwrap_or_else(|silent| Err(PageRequestError::Refused(silent.to_string()))) {
@@ -159,7 +161,8 @@ struct Fetch<'a> {
 impl Fetch<'_> {
     /// Requests the stream again and again, for as long as this source's transfer advances.
     async fn try_source(&mut self, source: &SourceMember) -> Result<EntryIndexAndTerm, FetchError> {
-        let (mut furthest, mut advanced_at) = (0, None);
+        let mut furthest = 0;
+        let mut advanced_at = None;
         for attempt in 0.. {
             let request = FetchRequest {
                 index_min: self.requirements.index_min,
@@ -197,7 +200,8 @@ impl Fetch<'_> {
             }
             serve::sleep(RETRY_PAUSE).await;
         }
-        let (Writer { mut disk, receiver }, requirements) = (self.take().await?, self.requirements);
+        let Writer { mut disk, receiver } = self.take().await?;
+        let requirements = self.requirements;
         Ok(serve::run_long(move || receiver.finish(&mut disk, &requirements)).await?)
     }
 
@@ -216,7 +220,8 @@ impl Fetch<'_> {
             "resumed-at-bytes" = head.from.bytes(),
             "fetching a native snapshot"
         );
-        let (started, bytes_before) = (Instant::now(), self.bytes);
+        let started = Instant::now();
+        let bytes_before = self.bytes;
         let mut progress = TransferProgress {
             source,
             bytes: head.from.bytes(),
@@ -233,7 +238,8 @@ impl Fetch<'_> {
             progress.bytes = head.bytes.min(progress.bytes + bytes as u64);
             (self.report)(progress.with_estimate(self.bytes - bytes_before, started.elapsed()));
             // The next parts arrive while these are verified and written.
-            let (is_last, mut written) = (end.is_some(), Ok(false));
+            let is_last = end.is_some();
+            let mut written = Ok(false);
             let both: [LocalFuture<'_, ()>; 2] = [
                 Box::pin(async { written = self.call(move |writer| writer.write(&parts, is_last)).await }),
                 Box::pin(async {

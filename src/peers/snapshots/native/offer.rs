@@ -52,13 +52,16 @@ pub(in crate::snapshots) async fn is_accepted(peer: &Peer, url: &str) -> Result<
 
 /// Repeats the offer until it has an outcome.
 pub(in crate::snapshots) async fn run(peer: &Peer, url: &str, message: Message) -> Result<OfferOutcome, DialError> {
-    let (number, counters) = (peer.snapshot_number.get(), &peer.counters().snapshots_sent);
+    let number = peer.snapshot_number.get();
+    let counters = &peer.counters().snapshots_sent;
     let source = SourceMember {
         id: peer.inner.local.member_id,
         urls: peer.inner.local.peer_urls.iter().take(URLS_MAX).cloned().collect(),
     };
     let offer = Offer { sources: [source] };
-    let (mut exchange, mut responded_at, mut logged_at) = (None, Instant::now(), Instant::now());
+    let mut exchange = None;
+    let mut responded_at = Instant::now();
+    let mut logged_at = Instant::now();
     let outcome = loop {
         let response = post(peer, url, &mut exchange, &message, &offer).await;
         if peer.snapshot_number.get() != number {
@@ -100,7 +103,8 @@ async fn post(
         Some(exchange) => exchange,
         None => connect(peer, url).await?,
     };
-    let (mut message, mut body) = (message.clone(), Vec::new());
+    let mut message = message.clone();
+    let mut body = Vec::new();
     message.mut_snapshot().data = offer.encode().into_bytes().into();
     encode_message(&message, &mut body).map_err(io::Error::other)?;
     let fields = [("Content-Length", body.len().to_string())];

@@ -141,7 +141,8 @@ impl NativeSnapshots {
 
     /// Waits for a checkpoint that contains the entry `index_min`.
     async fn checkpoint(&self, index_min: u64) -> Result<ReadableCheckpoint, SourceError> {
-        let (deadline, installs) = (Instant::now() + CHECKPOINT_WAIT, self.installer.installs.get());
+        let deadline = Instant::now() + CHECKPOINT_WAIT;
+        let installs = self.installer.installs.get();
         let stored = loop {
             let report = self.query(index_min).await?;
             let is_source = report.checkpoint.is_some();
@@ -184,9 +185,11 @@ impl NativeSnapshots {
         let state = RefCell::new(OfferResponse::Running(TransferProgress::default()));
         let transfer = Rc::new(OfferedTransfer { key, state });
         self.transfer.replace(Some(transfer.clone()));
-        let (native, running) = (self.clone(), transfer.clone());
+        let native = self.clone();
+        let running = transfer.clone();
         serve::spawn(async move {
-            let (counters, started) = (&native.counters.of(message.from).snapshots_received, Instant::now());
+            let counters = &native.counters.of(message.from).snapshots_received;
+            let started = Instant::now();
             let in_flight = counters.begin();
             let received = native.receive(&transport, message, &offer, &running).await;
             TransferProgress::default().publish(counters);
@@ -237,7 +240,8 @@ impl NativeSnapshots {
             index_min,
             compression: self.installer.compression,
         };
-        let (started, logged_at) = (Instant::now(), Cell::new(Instant::now()));
+        let started = Instant::now();
+        let logged_at = Cell::new(Instant::now());
         let report = |progress: TransferProgress| {
             transfer.state.replace(OfferResponse::Running(progress));
             progress.publish(&self.counters.of(leader).snapshots_received);
@@ -258,7 +262,8 @@ impl NativeSnapshots {
             &gives_up,
         )
         .await?;
-        let (position, bytes) = (fetched.position, fetched.bytes);
+        let position = fetched.position;
+        let bytes = fetched.bytes;
         tracing::info!(index = position.index, bytes, took = ?started.elapsed(), "fetched a native snapshot");
         let message = Box::new(message);
         let installed = (self

@@ -265,7 +265,8 @@ impl Transport {
 
     /// The other members, and the senders that are not known as members yet.
     pub(crate) fn peers(&self) -> Vec<SourceMember> {
-        let (members, remotes) = (self.inner.members.borrow(), self.inner.remotes.borrow());
+        let members = self.inner.members.borrow();
+        let remotes = self.inner.remotes.borrow();
         let source = |peer: &Rc<Peer>| SourceMember {
             id: peer.id,
             urls: peer.urls.borrow().urls().to_vec(),

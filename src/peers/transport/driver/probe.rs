@@ -16,7 +16,10 @@ const SMOOTHING: u32 = 8;
 
 /// Probes the peer until it is stopped.
 pub(super) async fn run(peer: Rc<Peer>) {
-    let (mut idle, mut smoothed, mut is_healthy, mut was_drifting) = (None, None, true, false);
+    let mut idle = None;
+    let mut smoothed = None;
+    let mut is_healthy = true;
+    let mut was_drifting = false;
     loop {
         serve::sleep(PROBE_INTERVAL).await;
         if peer.is_stopped() {

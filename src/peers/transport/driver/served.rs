@@ -30,7 +30,8 @@ pub(crate) struct ShortHttpResponse {
 
 impl ShortHttpResponse {
     pub(crate) fn empty(status: u16) -> ShortHttpResponse {
-        let (fields, body) = (Vec::new(), String::new());
+        let fields = Vec::new();
+        let body = String::new();
         ShortHttpResponse { status, fields, body }
     }
 

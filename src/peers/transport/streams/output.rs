@@ -75,7 +75,8 @@ impl StreamOutput {
         if self.shared.is_empty() {
             return send(&mut [IoSlice::new(&self.copied[self.sent..])]);
         }
-        let (mut slices, mut start) = ([IoSlice::new(&[]); WRITE_PARTS], 0);
+        let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
+        let mut start = 0;
         for (pair, (at, bytes)) in slices.chunks_exact_mut(2).zip(&self.shared) {
             pair.copy_from_slice(&[IoSlice::new(&self.copied[start..*at]), IoSlice::new(bytes)]);
             start = *at;
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn large_entries_are_shared_as_far_as_one_write_takes_them_and_are_released_when_sent() {
-        let (mut output, data) = (StreamOutput::default(), Bytes::from(vec![7; STREAM_SHARED_BYTES_MIN]));
+        let mut output = StreamOutput::default();
+        let data = Bytes::from(vec![7; STREAM_SHARED_BYTES_MIN]);
         output.begin();
         (0..WRITE_PARTS).for_each(|_| output.append_shared(&data));
         output.finish(false);

@@ -147,7 +147,8 @@ impl StreamWriter {
 
     /// Makes the next part of the body the output.
     fn encode(&mut self, cx: &StreamContext, now: Duration) {
-        let (output, mut counted) = (&mut self.output, self.prefix.len());
+        let output = &mut self.output;
+        let mut counted = self.prefix.len();
         output.begin();
         output.buffer().append(&mut self.prefix);
         while output.len() < STREAM_WRITE_BYTES

@@ -137,7 +137,9 @@ fn pending_tasks_are_dropped_when_the_core_exits(driver: IoDriverKind) {
         let stream = SocketStream::from_socket(socket.into());
         let (end, ended) = mpsc::channel::<()>();
         for number in 0..40 {
-            let (file, stream, alive) = (file.clone(), stream.clone(), DropCountedValue(count.clone()));
+            let file = file.clone();
+            let stream = stream.clone();
+            let alive = DropCountedValue(count.clone());
             spawn(async move {
                 let _alive = alive;
                 match number % 3 {
@@ -246,13 +248,11 @@ fn more_tasks_gain_a_flow_nothing(driver: IoDriverKind) {
         let [few, many] = on_core(driver, move || async move {
             let used = Rc::new([(); 2].map(|()| std::cell::Cell::new(Duration::ZERO)));
             for number in (0..=100).map(|task: usize| task.min(1)) {
-                let (used, flow) = (
-                    used.clone(),
-                    ringd_flow::Flow {
-                        id: number as u64 + 1,
-                        weight: 1,
-                    },
-                );
+                let used = used.clone();
+                let flow = ringd_flow::Flow {
+                    id: number as u64 + 1,
+                    weight: 1,
+                };
                 let task = async move {
                     set_flow(flow);
                     loop {
@@ -359,8 +359,10 @@ fn mailboxes_wake_a_core_and_are_woken(driver: IoDriverKind) {
 
 fn mailbox_task_is_not_polled_until_its_doorbell_rings(driver: IoDriverKind) {
     let log = on_core(driver, || async {
-        let (doorbell, log) = (Doorbell::new("core").unwrap(), Rc::new(RefCell::new(Vec::new())));
-        let (mut waiter, task_log) = (DoorbellWaiter::new(&doorbell), log.clone());
+        let doorbell = Doorbell::new("core").unwrap();
+        let log = Rc::new(RefCell::new(Vec::new()));
+        let mut waiter = DoorbellWaiter::new(&doorbell);
+        let task_log = log.clone();
         spawn(async move {
             let has_work = || {
                 task_log.borrow_mut().push("polled");
@@ -390,7 +392,9 @@ fn echo_cores(
 ) -> (Vec<ServeCore>, AcceptorThread, Vec<mpsc::Receiver<usize>>) {
     let listener = ListenSocket::bind(&ListenAddress::Tcp(address), ListenOptions::default()).unwrap();
     let acceptor_doorbell = Doorbell::new("accept").unwrap();
-    let (mut cores, mut targets, mut counts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut cores = Vec::new();
+    let mut targets = Vec::new();
+    let mut counts = Vec::new();
     for number in 0..count {
         let doorbell = Doorbell::new("serve").unwrap();
         let (pass, passed) = mpsc::channel::<crate::accept::AcceptedReceiver>();
@@ -471,7 +475,8 @@ fn connections_are_spread_over_cores_and_echoed(driver: IoDriverKind) {
 fn a_stream_reads_and_writes_at_the_same_time(driver: IoDriverKind) {
     on_core(driver, || async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
+        let host = "127.0.0.1".to_string();
+        let port = listener.local_addr().unwrap().port();
         let stream = SocketStream::connect(&NetAddress::Tcp { host, port }, BOUND)
             .await
             .unwrap();
@@ -521,7 +526,9 @@ fn page_files_are_read_by_position_and_many_at_once(driver: IoDriverKind) {
         let done = Rc::new(Notify::new());
         let left = Rc::new(RefCell::new(PAGES));
         for page in 0..PAGES {
-            let (file, done, left) = (file.clone(), done.clone(), left.clone());
+            let file = file.clone();
+            let done = done.clone();
+            let left = left.clone();
             spawn(async move {
                 let (read, length) = file.read((page * ALIGNMENT) as u64, ALIGNMENT).await.unwrap();
                 assert_eq!(length, ALIGNMENT);
@@ -560,7 +567,9 @@ fn continuous_reads_do_not_livelock_the_core(driver: IoDriverKind) {
         let left = Rc::new(RefCell::new(READERS));
         let began = Instant::now();
         for reader in 0..READERS {
-            let (file, done, left) = (file.clone(), done.clone(), left.clone());
+            let file = file.clone();
+            let done = done.clone();
+            let left = left.clone();
             spawn(async move {
                 // A slow disk completes fewer reads, so that only a livelock exceeds the bound.
                 for read in (0..READS).take_while(|_| began.elapsed() < BOUND / 30) {
@@ -584,7 +593,8 @@ fn next_iteration_polls_sockets_without_sleeping(driver: IoDriverKind) {
     let received = on_core(driver, || async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
-        let (stream, received) = (SocketStream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
+        let stream = SocketStream::from_socket(ours.into());
+        let received = Rc::new(RefCell::new(None));
         let kept = received.clone();
         spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
         // If each event loop iteration slept until the next timer, these yields would take minutes.
@@ -602,7 +612,8 @@ fn next_iteration_polls_sockets_without_sleeping(driver: IoDriverKind) {
 fn periodic_task_ends_a_sleep_and_keeps_its_mean_interval() {
     use crate::limits::PERIODIC_SLACK;
     let core = ServeCore::start(options(IoDriverKind::Epoll, "periodic"), || async {
-        let (began, interval) = (Instant::now(), 2 * PERIODIC_SLACK);
+        let began = Instant::now();
+        let interval = 2 * PERIODIC_SLACK;
         let mut periodic = Periodic::new(interval);
         periodic.tick().await;
         for ticks in 2..=4 {

@@ -35,7 +35,8 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: IoDriverKind) {
         for reader_is_first in [true, false] {
             let (stream, mut peer) = pair();
             while stream.try_write(&chunk).is_ok() {}
-            let (reader, writer) = (stream.clone(), stream.clone());
+            let reader = stream.clone();
+            let writer = stream.clone();
             let read = spawn_with_result(async move { reader.receive().await.unwrap() });
             let written = spawn_with_result(async move { writer.write(b"x").await.unwrap() });
             sleep(Duration::from_millis(5)).await;

@@ -66,10 +66,8 @@ pub(super) fn tls_transfers_all_data_in_both_directions(driver: IoDriverKind) {
         let (_directory, security) = security();
         let acceptor = acceptor(&security);
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let (ours, theirs) = (
-            SocketStream::from_socket(ours.into()),
-            SocketStream::from_socket(theirs.into()),
-        );
+        let ours = SocketStream::from_socket(ours.into());
+        let theirs = SocketStream::from_socket(theirs.into());
         let accepted = spawn_with_result(async move {
             let hello = receive_hello(&theirs).await.unwrap();
             accept_tls(theirs, hello, &acceptor).await.unwrap()

@@ -174,7 +174,8 @@ fn large_message_round_trips_concurrently_with_small_ones() {
         let large: Vec<u8> = (0..4_000_000usize).map(|i| (i % 241) as u8).collect();
         let mut reversed = large.clone();
         reversed.reverse();
-        let (one, other): ([&[u8]; 1], [&[u8]; 1]) = ([&large], [b"ab"]);
+        let one: [&[u8]; 1] = [&large];
+        let other: [&[u8]; 1] = [b"ab"];
         let (big, small) = futures::join!(call(&client, "/t.S/Unary", &one), call(&client, "/t.S/Unary", &other));
         assert!(big == response(framed(&reversed), "0", ""));
         assert_eq!(small.0, framed(b"ba"));

@@ -204,7 +204,8 @@ pub struct Connection {
 impl Connection {
     /// Creates the state for an accepted connection. The server's SETTINGS are its first output.
     pub fn new(config: Arc<Config>, now: Duration) -> Self {
-        let (stream_window, connection_window) = (config.stream_window, config.connection_window);
+        let stream_window = config.stream_window;
+        let connection_window = config.connection_window;
         for window in [stream_window, connection_window] {
             assert!(
                 (DEFAULT_WINDOW..1 << 31).contains(&window),

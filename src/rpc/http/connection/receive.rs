@@ -333,7 +333,8 @@ impl Connection {
         if !self.rate_limits.window_updates.take(self.now) {
             return Err(StreamOrConnError::calm("too many WINDOW_UPDATE frames"));
         }
-        let (id, increment) = (header.stream, read_u32(payload) & MAX_WINDOW);
+        let id = header.stream;
+        let increment = read_u32(payload) & MAX_WINDOW;
         if id == 0 {
             if increment == 0 {
                 return Err(StreamOrConnError::protocol("WINDOW_UPDATE by 0"));
@@ -385,9 +386,11 @@ impl Connection {
         if is_ack {
             return Ok(());
         }
-        let (mut last_window, mut largest_window) = (None, None);
+        let mut last_window = None;
+        let mut largest_window = None;
         for entry in payload.chunks_exact(6) {
-            let (id, value) = (u16::from_be_bytes([entry[0], entry[1]]), read_u32(&entry[2..]));
+            let id = u16::from_be_bytes([entry[0], entry[1]]);
+            let value = read_u32(&entry[2..]);
             if id == setting::INITIAL_WINDOW_SIZE {
                 last_window = Some(value);
                 largest_window = largest_window.max(last_window);

@@ -260,7 +260,8 @@ impl Connection {
         if wakeups > 0 && std::mem::take(&mut self.wakes_all) {
             wakeups = usize::MAX;
         }
-        let (mut visited, count) = (0, self.waiting.len());
+        let mut visited = 0;
+        let count = self.waiting.len();
         while wakeups > 0 && visited < count {
             let stream = self.waiting[visited];
             visited += 1;
@@ -440,7 +441,8 @@ impl Connection {
 
     /// Has `write` append a body to the output buffer in one piece, then splits it in place into DATA frames.
     fn write_frames(&mut self, key: StreamKey, length: usize, end: bool, write: impl FnOnce(&mut Vec<u8>)) {
-        let (start, frames) = (self.output().len(), length.div_ceil(HTTP_FRAME_BYTES));
+        let start = self.output().len();
+        let frames = length.div_ceil(HTTP_FRAME_BYTES);
         self.reserve_output(length + frames * HEADER_LENGTH);
         self.output.resize(start + HEADER_LENGTH, 0);
         write(&mut self.output);
@@ -463,7 +465,8 @@ impl Connection {
                 },
                 stream: key.id(),
             };
-            let (from, to) = (start + HEADER_LENGTH + offset, start + offset + frame * HEADER_LENGTH);
+            let from = start + HEADER_LENGTH + offset;
+            let to = start + offset + frame * HEADER_LENGTH;
             if frame > 0 {
                 self.output.copy_within(from..from + header.length, to + HEADER_LENGTH);
             }

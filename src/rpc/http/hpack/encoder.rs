@@ -175,9 +175,11 @@ mod tests {
 
     #[test]
     fn repeated_fields_cost_one_byte_from_the_second_time_on() {
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new(4096));
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::new(4096);
         for round in 0..3 {
-            let (mut head, mut tail) = (Vec::new(), Vec::new());
+            let mut head = Vec::new();
+            let mut tail = Vec::new();
             encoder.encode_response(200, &[TYPE], &mut head);
             encoder.encode_trailers(&[STATUS, HeaderField::new("x", b"y")], &mut tail);
             assert_eq!(read(&mut decoder, &head), [pair("content-type", "application/grpc")]);
@@ -206,7 +208,8 @@ mod tests {
 
     #[test]
     fn a_table_of_size_zero_gets_literals() {
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new(4096));
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::new(4096);
         let mut block = Vec::new();
         encoder.encode_response(200, &[TYPE], &mut block);
         read(&mut decoder, &block);
@@ -221,7 +224,8 @@ mod tests {
 
     #[test]
     fn shrink_then_grow_signals_both_table_sizes() {
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new(4096));
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::new(4096);
         let mut block = Vec::new();
         encoder.encode_trailers(&[TYPE, STATUS], &mut block);
         read(&mut decoder, &block);

@@ -171,7 +171,8 @@ mod tests {
                     table.resize(size);
                     maximum = size;
                 }
-                let (name, value) = (format!("{number}{}", "n".repeat(name)), "v".repeat(value));
+                let name = format!("{number}{}", "n".repeat(name));
+                let value = "v".repeat(value);
                 insert(&mut table, &name, &value);
                 model.push_front((name, value));
                 let mut total = 0;

@@ -141,7 +141,8 @@ impl ResponseParser {
                 Err(httparse::Error::TooManyHeaders) => return Err(ClientError::TooLarge),
                 Err(_) => return Err(ClientError::Malformed("invalid status line or headers")),
             };
-            let (status, minor) = (parsed.code.unwrap_or(0), parsed.version.unwrap_or(0));
+            let status = parsed.code.unwrap_or(0);
+            let minor = parsed.version.unwrap_or(0);
             let fields = parsed.headers.iter();
             let fields = fields.map(|field| (field.name.to_ascii_lowercase(), field.value.to_vec()));
             let mut head = ResponseHead {
@@ -194,7 +195,8 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8], step: usize, body_max: u64) -> Result<Vec<ResponseEvent>, ClientError> {
-        let (mut responses, mut events) = (ResponseParser::new(body_max), Vec::new());
+        let mut responses = ResponseParser::new(body_max);
+        let mut events = Vec::new();
         for piece in bytes.chunks(step).chain([&[][..]]) {
             responses.receive(piece);
             loop {

@@ -261,7 +261,9 @@ proptest! {
         let bytes = b"\r\nPOST /a?b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
             3\r\nabc\r\n5\r\ndefgh\r\n0\r\n\r\n";
         let mut connection = connection();
-        let (mut body, mut position, mut ended) = (Vec::new(), 0, false);
+        let mut body = Vec::new();
+        let mut position = 0;
+        let mut ended = false;
         for cut in cuts.iter().cycle() {
             let end = (position + cut).min(bytes.len());
             for event in events(&mut connection, &bytes[position..end]) {

@@ -68,7 +68,8 @@ fn queued_data_and_trailers_keep_their_order() {
 fn connection_window_limits_all_streams() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
-    let (first, second) = (respond(&mut client, 1), respond(&mut client, 3));
+    let first = respond(&mut client, 1);
+    let second = respond(&mut client, 3);
     client.server.send_data(first, bulk(60_000), false).unwrap();
     client.server.send_data(second, bulk(60_000), false).unwrap();
     let sent: usize = client.read_data().iter().map(|(_, length)| length).sum();
@@ -135,7 +136,8 @@ fn streams_are_scheduled_round_robin_by_frame() {
 #[test]
 fn consecutive_parts_share_a_frame() {
     let mut client = Client::new();
-    let (first, second) = (respond(&mut client, 1), respond(&mut client, 3));
+    let first = respond(&mut client, 1);
+    let second = respond(&mut client, 3);
     client.read();
     for _ in 0..20 {
         client.server.send_data(first, bulk(1_000), false).unwrap();
@@ -370,11 +372,9 @@ fn data_for_closed_streams_counts_against_the_connection_window() {
 fn stalled_response_is_reset() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 100)]);
-    let (queued, waiting, idle) = (
-        respond(&mut client, 1),
-        respond(&mut client, 3),
-        respond(&mut client, 5),
-    );
+    let queued = respond(&mut client, 1);
+    let waiting = respond(&mut client, 3);
+    let idle = respond(&mut client, 5);
     client.server.send_data(queued, bulk(500), false).unwrap();
     client.server.send_data(waiting, bulk(100), false).unwrap();
     client.server.notify_writable(waiting);

@@ -161,7 +161,8 @@ fn harmless_and_late_frames_are_ignored() {
     client.frame(kind::PING, flag::ACK, 0, &[1; 8]);
     assert_eq!(client.events(), []);
     assert_eq!(client.server.closed(), None);
-    let (first, second) = (client.open(3, true), client.open(5, true));
+    let first = client.open(3, true);
+    let second = client.open(5, true);
     client.server.respond(first, 200, &[], true).unwrap();
     client.server.reset(second, ErrorCode::CANCEL);
     client.read();

@@ -99,7 +99,8 @@ impl AccountsReplacement {
 
     /// Tokens that were issued here stay valid only if the user's password stays.
     fn add_user(&mut self, pending: PendingUser, old: &Accounts) {
-        let (name, mut account) = (&*pending.name, pending.account);
+        let name = &*pending.name;
+        let mut account = pending.account;
         let earlier = old.users.get(name);
         let new_revisions = old.revision.saturating_add(1)..=self.new.revision;
         account.changed_revision = match earlier {

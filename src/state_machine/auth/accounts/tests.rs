@@ -12,7 +12,8 @@ fn add(accounts: &mut Accounts, name: &str) {
     };
     accounts.add_user(&user).unwrap();
     let _ = accounts.add_role(name);
-    let (user, role) = (name.into(), name.into());
+    let user = name.into();
+    let role = name.into();
     accounts.grant_role(&AuthUserGrantRoleRequest { user, role }).unwrap();
 }
 
@@ -29,7 +30,8 @@ fn log_in(accounts: &mut Accounts, name: &str) -> impl Fn(&Accounts) -> bool + u
         simple_token: name.into(),
         ..Default::default()
     };
-    let (index, now) = (accounts.revision, Duration::ZERO);
+    let index = accounts.revision;
+    let now = Duration::ZERO;
     let Ok(AuthResponse::Token(token)) = accounts.authenticate(&login, TokenIssueContext { index, now }) else {
         panic!("{name} cannot log in");
     };
@@ -166,7 +168,8 @@ fn replacement_pauses_within_a_role_and_a_user() {
 
 #[test]
 fn replacement_stores_only_the_differences_and_keeps_other_tokens() {
-    let (mut source, mut copy) = (enabled(), Accounts::default());
+    let mut source = enabled();
+    let mut copy = Accounts::default();
     for name in ["ann", "bob"] {
         add(&mut source, name);
         source.users.get_mut(name).unwrap().roles.push("bob".into());

@@ -351,7 +351,8 @@ impl KeyRevisions<'_> {
 
     /// The last position whose element satisfies a condition that holds for a prefix of the list.
     fn position_by(&self, holds: impl Fn(RevisionListEntry) -> bool) -> Option<usize> {
-        let (mut low, mut high) = (0, self.length);
+        let mut low = 0;
+        let mut high = self.length;
         if high > 0 && holds(self.element(high - 1)) {
             return Some(high - 1);
         }

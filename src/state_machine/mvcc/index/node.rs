@@ -314,7 +314,8 @@ impl<const N: usize> NodeKeys<N> {
             Ordering::Equal => {}
         }
         let prefix = self.prefix as usize;
-        let (equal, rest) = (self.equal_fragments(key), &key[prefix..]);
+        let equal = self.equal_fragments(key);
+        let rest = &key[prefix..];
         if let Some(at) = self
             .tagged(equal.clone(), key)
             .filter(|at| &self.key(*at)[prefix..] == rest)

@@ -218,7 +218,8 @@ mod tests {
                     prop_assert!(tree.remove(&start, &end, watch));
                     prop_assert!(!tree.remove(&start, &end, watch));
                 } else {
-                    let (start, end): (Arc<[u8]>, IntervalEnd) = (start.into(), end.map(Into::into));
+                    let start: Arc<[u8]> = start.into();
+                    let end: IntervalEnd = end.map(Into::into);
                     tree.insert(&start, &end, number as u32);
                     list.push((start, end, number as u32));
                 }

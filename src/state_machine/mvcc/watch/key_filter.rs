@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn the_filter_shrinks_when_watches_are_removed() {
-        let (kept, removed) = (prefix("a", "b"), prefix("x", "y"));
+        let kept = prefix("a", "b");
+        let removed = prefix("x", "y");
         let mut tracker = PrefixFilterUpdater::default();
         [&kept, &removed].into_iter().for_each(|span| tracker.watch_added(span));
         assert!(tracker.refresh([&kept, &removed].into_iter()));

@@ -159,7 +159,8 @@ impl LargeRevisionStreamer {
         &mut self,
         source: &mut EventStreamingSources<'_, H>,
     ) -> Result<EventStreamingProgress, EventStreamingError> {
-        let (start, phase) = (self.rest.start, self.phase);
+        let start = self.rest.start;
+        let phase = self.phase;
         let step = match phase {
             EventStreamingPhase::Measuring(measured) => {
                 source.bounds = source.bounds.reduced_if(self.retries.attempt((start, measured.end)));
@@ -229,7 +230,8 @@ impl LargeRevisionStreamer {
         let Some(slice) = self.read(so_far.end..self.rest.end, source)? else {
             return Ok(EventStreamingProgress::Blocked);
         };
-        let (whole_head, fragment_head) = (self.encode_head(false).len(), self.encode_head(true).len());
+        let whole_head = self.encode_head(false).len();
+        let fragment_head = self.encode_head(true).len();
         for (at, event) in slice.events.iter().enumerate() {
             so_far.end = event.sub;
             let previous = match self.previous_length(event, &slice, source) {
@@ -294,7 +296,8 @@ impl LargeRevisionStreamer {
         let Some(slice) = self.read(self.rest.start..end, source)? else {
             return Ok(EventStreamingProgress::Blocked);
         };
-        let (mut part, mut next) = (BytesMut::new(), slice.end);
+        let mut part = BytesMut::new();
+        let mut next = slice.end;
         for (at, event) in slice.events.iter().enumerate() {
             if part.len() >= WATCH_TRANSFER_PART_BYTES {
                 next = event.sub;
@@ -351,7 +354,8 @@ impl LargeRevisionStreamer {
         subs: Range<u32>,
         source: &mut EventStreamingSources<'_, H>,
     ) -> Result<Option<StreamedEventChunk>, ReadFailure> {
-        let (view, records_max) = (source.view, source.bounds.transfer_records);
+        let view = source.view;
+        let records_max = source.bounds.transfer_records;
         let mut slice = StreamedEventChunk {
             events: Vec::new(),
             bytes: Vec::new(),

@@ -80,7 +80,8 @@ fn revision_of(heads: &[u8], at: usize) -> Revision {
 
 /// Exponential search: the index range of the first record at or after `revision`. The record at `from` precedes it.
 fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize, usize) {
-    let (mut low, mut step) = (from + 1, 1);
+    let mut low = from + 1;
+    let mut step = 1;
     while low + step < count && revision_of(heads, low + step) < revision {
         low += step + 1;
         step *= 2;
@@ -109,7 +110,8 @@ impl WindowBlock {
     pub(super) fn record(&self, at: usize) -> CachedEventRef<'_> {
         let heads = self.heads.filled();
         let head = CachedEventHeader::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
-        let (start, length) = (head.start as usize, head.length as usize);
+        let start = head.start as usize;
+        let length = head.length as usize;
         let key = self.keys.as_ref().and_then(|keys| keys[at].get());
         CachedEventRef {
             revision: head.revision,
@@ -129,7 +131,8 @@ impl WindowBlock {
         let count = heads.len() / HEAD_BYTES;
         let distance = revision.main.saturating_sub(self.first.main);
         let guess = usize::try_from(distance).unwrap_or(0).min(count);
-        let (mut low, mut high) = (0, guess);
+        let mut low = 0;
+        let mut high = guess;
         if guess < count {
             match revision_of(heads, guess).cmp(&revision) {
                 Ordering::Equal => return guess,

@@ -254,7 +254,8 @@ fn staged_value_is_not_copied_unless_its_record_turns_out_differently() {
 #[test]
 fn deletions_of_long_keys_share_them_and_read_like_copies() {
     let key = |sub: u32| format!("{sub:0width$}", width = if sub % 3 == 2 { 10 } else { 4000 }).into_bytes();
-    let (mut window, mut shared) = (EventWindow::new(2), 0);
+    let mut window = EventWindow::new(2);
+    let mut shared = 0;
     for sub in 0..3000 {
         window.append_deletion(Revision::new(3, sub), Revision::new(2, sub), &key(sub), || {
             shared += 1;

@@ -189,7 +189,9 @@ impl EtcdDbExporter {
         let Some(rows) = &mut self.position.rows else {
             return self.begin(cache, name);
         };
-        let (pass, buffer, root) = (&mut self.pass, &mut self.buffer, &self.root);
+        let pass = &mut self.pass;
+        let buffer = &mut self.buffer;
+        let root = &self.root;
         let mut failed = None;
         let mut flow = |result: Result<bool, WriteError>| match result {
             Ok(true) => ControlFlow::Continue(()),

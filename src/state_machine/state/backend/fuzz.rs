@@ -31,7 +31,8 @@ pub fn import(bytes: &[u8]) -> bool {
         let (file, _) = disk.open(database, OpenMode::CreateNew)?;
         let mut buffer = AlignedBuffer::zeroed(bytes.len().max(1));
         buffer[..bytes.len()].copy_from_slice(bytes);
-        let (offset, durable) = (0, true);
+        let offset = 0;
+        let durable = true;
         disk.call(Operation::Write {
             file,
             offset,

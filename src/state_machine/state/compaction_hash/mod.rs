@@ -74,7 +74,8 @@ impl CompactionHasher {
         let known = |record: &KeyVersionToHash<'_>| bitmap.as_ref()?.contains(record.revision);
         let look_up =
             |record: &KeyVersionToHash<'_>, at_main| store.find(record.key, [at_main]) == [Some(record.revision)];
-        let (mut since, mut keeps_deletion) = (Checksum::default(), false);
+        let mut since = Checksum::default();
+        let mut keeps_deletion = false;
         let mut added = RevisionRangeChecksums::new(self.spans.span_bytes);
         let new = first_of(previous + 1)..first_of(revision + 1);
         let is_kept = |record: &KeyVersionToHash<'_>| {
@@ -217,7 +218,8 @@ impl RevisionRangeChecksums {
     ) -> Result<(), C::Error> {
         let mut next = Some(revisions.start);
         while let Some(first) = next.take() {
-            let (mut kept, mut read_bytes) = (Checksum::default(), 0);
+            let mut kept = Checksum::default();
+            let mut read_bytes = 0;
             let mut visit = |record: &KeyVersionToHash<'_>| {
                 if record.revision >= revisions.end {
                     return false;

@@ -34,7 +34,8 @@ impl KeyValueHashInput<'_> {
         value_checksum: u32,
         buffer: &mut Vec<u8>,
     ) -> KeyValueHashInput<'static> {
-        let (mut checksum, lease) = (Checksum::default(), head.lease);
+        let mut checksum = Checksum::default();
+        let lease = head.lease;
         buffer.clear();
         KeyValueView::of_head(head).encode_before_value(head.value_length, buffer);
         checksum.push(buffer);

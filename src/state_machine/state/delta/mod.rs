@@ -78,7 +78,8 @@ impl GuardedPut {
         }
         let mut compares = txn.compare.iter().filter(|compare| compare.key == put.key);
         let (key, revision) = compares.find_map(|compare| Some((&compare.key, required_revision(compare)?)))?;
-        let (key, value) = (position_in(encoded, key)?, position_in(encoded, &put.value)?);
+        let key = position_in(encoded, key)?;
+        let value = position_in(encoded, &put.value)?;
         (key.end <= value.start).then_some(GuardedPut { key, value, revision })
     }
 

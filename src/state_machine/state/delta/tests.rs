@@ -108,7 +108,8 @@ fn short_encrypted_and_oversized_values_are_left_alone() {
 #[test]
 fn entry_that_claims_too_long_a_value_is_malformed() {
     let delta = encode(&entry_of(0, &[1; 4000]), None).unwrap();
-    let (mut claim, mut oversized) = (DeltaEntry::parse(&delta).unwrap(), Vec::new());
+    let mut claim = DeltaEntry::parse(&delta).unwrap();
+    let mut oversized = Vec::new();
     claim.value_length = DELTA_EXPANDED_BYTES_MAX;
     claim.encode(&mut oversized);
     assert_eq!(DeltaEntry::parse(&oversized), None);

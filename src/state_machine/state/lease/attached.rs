@@ -110,7 +110,8 @@ mod tests {
     proptest! {
         #[test]
         fn is_an_ordered_set(steps in prop::collection::vec((any::<bool>(), 0u8..80), 0..300)) {
-            let (mut attached, mut model) = (AttachedKeys::default(), BTreeSet::new());
+            let mut attached = AttachedKeys::default();
+            let mut model = BTreeSet::new();
             for (insert, key) in steps {
                 if insert {
                     attached.insert(SharedKey::copy_of(&[key]));

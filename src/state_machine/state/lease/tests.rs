@@ -304,7 +304,8 @@ fn a_million_leases_renew_and_expire_with_bounded_work() {
         );
     }
     assert_eq!(lessor.expiries.len(), entries);
-    let (mut calls, mut expired) = (0, 0);
+    let mut calls = 0;
+    let mut expired = 0;
     while lessor.next_expiry().is_some_and(|next| next <= at(91)) {
         expired += lessor.expired(at(91), 500).len();
         calls += 1;

@@ -150,7 +150,8 @@ impl PrefixQuotas {
 
 /// The puts that outlast their transaction, sorted by key, and its deletes.
 fn net_writes<'a>(writes: impl Iterator<Item = PlannedWrite<'a>>) -> (Vec<Put<'a>>, Vec<Delete<'a>>) {
-    let (mut puts, mut deletes) = (BTreeMap::new(), Vec::new());
+    let mut puts = BTreeMap::new();
+    let mut deletes = Vec::new();
     for write in writes {
         match write {
             PlannedWrite::Put { key, value } => drop(puts.insert(key, value)),
@@ -176,7 +177,8 @@ fn for_each_deleted(
     left: &mut usize,
     mut visit: impl FnMut(&[u8], usize) -> bool,
 ) {
-    let (mut seen, mut continues) = (BTreeSet::new(), true);
+    let mut seen = BTreeSet::new();
+    let mut continues = true;
     for (key, range_end) in deletes {
         if !continues || *left == 0 {
             return;

@@ -22,7 +22,8 @@ struct SlotSet(SmallVec<[(usize, u64); 1]>);
 impl SlotSet {
     /// Adds a slot that is above all others in the set.
     fn push(&mut self, slot: usize) {
-        let (word, bit) = (slot / WORD_BITS, 1 << (slot % WORD_BITS));
+        let word = slot / WORD_BITS;
+        let bit = 1 << (slot % WORD_BITS);
         match self.0.last_mut() {
             Some((last, bits)) if *last == word => *bits |= bit,
             _ => self.0.push((word, bit)),
@@ -107,7 +108,8 @@ impl PatternIndex {
 
     /// The positions of the patterns that match `key`, last first. That order decides which quota an error names.
     pub(super) fn matching(&self, key: &[u8]) -> SmallVec<[usize; 8]> {
-        let (mut candidates, mut matches) = (Bitmap::default().map(|_| u64::MAX), Bitmap::default());
+        let mut candidates = Bitmap::default().map(|_| u64::MAX);
+        let mut matches = Bitmap::default();
         let mut rest = key;
         for level in &self.levels {
             let slash = memchr::memchr(b'/', rest);

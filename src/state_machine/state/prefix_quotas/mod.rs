@@ -212,7 +212,8 @@ impl PrefixQuotas {
 
     /// Counts about `budget` more keys for a new quota. Returns true when all are counted.
     pub(super) fn count_some(&mut self, count: &mut QuotaCount, keys: &KeyIndexTree, budget: usize) -> bool {
-        let (quota, memory) = (&mut self.quotas[count.position], &mut self.usage_bytes);
+        let quota = &mut self.quotas[count.position];
+        let memory = &mut self.usage_bytes;
         for _ in 0..budget.div_ceil(QUOTA_COUNT_KEYS) {
             let visit = |key: &[u8], length| quota.count(key, None, Some(length), memory);
             match keys.walk_value_lengths(&count.next, QUOTA_COUNT_KEYS, visit) {

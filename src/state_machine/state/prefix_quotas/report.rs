@@ -23,12 +23,14 @@ impl PrefixQuotas {
     pub fn report(&self, within: &[u8], limit: usize) -> Vec<QuotaStatus> {
         let mut statuses = Vec::with_capacity(self.quotas.len());
         // The top of the heap is the emptiest prefix.
-        let (mut fullest, mut firsts) = (BinaryHeap::new(), Vec::new());
+        let mut fullest = BinaryHeap::new();
+        let mut firsts = Vec::new();
         for (position, quota) in self.quotas.iter().enumerate() {
             let unused = (!quota.pattern.has_wildcard() && quota.usage.is_empty())
                 .then(|| (&quota.pattern.text()[..], Usage::default()));
             let used = quota.usage.iter().map(|(prefix, usage)| (&prefix[..], *usage));
-            let (mut prefixes, mut first) = (0, None);
+            let mut prefixes = 0;
+            let mut first = None;
             for (prefix, usage) in used.chain(unused) {
                 if !(prefix.starts_with(within) || within.starts_with(prefix)) || self.is_overridden(quota, prefix) {
                     continue;

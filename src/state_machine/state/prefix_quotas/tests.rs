@@ -47,12 +47,15 @@ const KEYS: usize = 2000;
 
 /// The steps of a put of each key, and those of a restart.
 fn steps(pattern: fn(usize) -> String, count: usize, key: fn(usize) -> String) -> [usize; 2] {
-    let (mut quotas, mut keys) = (PrefixQuotas::default(), KeyIndexTree::new());
+    let mut quotas = PrefixQuotas::default();
+    let mut keys = KeyIndexTree::new();
     (0..count).for_each(|number| drop(set(&mut quotas, &pattern(number)).unwrap()));
     assert_eq!(quotas.quotas.len(), count);
     STEPS.set(0);
     for number in 0..KEYS {
-        let (key, revision, value_length) = (key(number), Revision::new(2 + number as i64, 0), 1);
+        let key = key(number);
+        let revision = Revision::new(2 + number as i64, 0);
+        let value_length = 1;
         quotas.admit_put(&keys, (key.as_bytes(), b"v")).unwrap();
         keys.put(key.as_bytes(), revision, 0, value_length);
         quotas.written(
@@ -87,7 +90,8 @@ fn work_of_puts_and_restarts_does_not_grow_with_the_number_of_quotas() {
         (mixed, |n| format!("/a/a/a/a/a/a/a/a/a/a/{n}")),
     ];
     for (pattern, key) in shapes {
-        let (one, most) = (steps(pattern, 1, key), steps(pattern, QUOTAS_MAX, key));
+        let one = steps(pattern, 1, key);
+        let most = steps(pattern, QUOTAS_MAX, key);
         assert!(one[0] >= KEYS, "steps are counted");
         let is_flat = most[0] <= 2 * one[0] && most[1] <= 2 * one[1].max(one[0]);
         assert!(is_flat, "{}: {one:?} steps with one, {most:?} with all", pattern(1));

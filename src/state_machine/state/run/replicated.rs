@@ -140,7 +140,8 @@ impl State {
     }
 
     fn conclude_changes(&mut self, pending: &mut PendingChanges) -> i64 {
-        let (changes, digest) = (&pending.summary, pending.digest);
+        let changes = &pending.summary;
+        let digest = pending.digest;
         let revision = self.revision.max(changes.revision);
         if let Some(accounts) = pending.accounts.take() {
             self.accounts.replace(accounts);

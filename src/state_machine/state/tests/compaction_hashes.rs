@@ -172,7 +172,9 @@ fn compact(member: &mut Member, revision: i64) {
 
 #[test]
 fn compaction_hashes_match_etcd() {
-    let (mut compactions, mut emptied, mut walks) = (0, 0, 0);
+    let mut compactions = 0;
+    let mut emptied = 0;
+    let mut walks = 0;
     for seed in 0..90 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let keys = [2, 10, 100][seed as usize % 3];
@@ -190,7 +192,8 @@ fn compaction_hashes_match_etcd() {
             let history = member.history();
             etcd.extend(history.range(copied..).map(|(at, record)| (*at, record.clone())));
             copied = Revision::new(member.view.revision + 1, 0);
-            let (previous, newest) = (hasher.through(), member.view.revision);
+            let previous = hasher.through();
+            let newest = member.view.revision;
             if previous >= newest {
                 continue;
             }

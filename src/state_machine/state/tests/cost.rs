@@ -244,7 +244,9 @@ proptest! {
         for (key, value) in writes {
             member.put(PutRequest { key: letter(key), value: letter(value), ..Default::default() }).unwrap();
         }
-        let (keys, at_main, window) = (member.state.keys(), member.state.revision, member.state.window().view());
+        let keys = member.state.keys();
+        let at_main = member.state.revision;
+        let window = member.state.window().view();
         let revisions = (2..=at_main).map(|main| Revision::new(main, 0));
         let records: HashMap<_, _> = revisions.map(|at| (at, window.stored_bytes(at).unwrap())).collect();
         let request = TxnRequest { compare, ..Default::default() };

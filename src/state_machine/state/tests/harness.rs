@@ -61,7 +61,8 @@ impl Member {
 
     /// Applies a request, and checks that the forecast was right about whether it stores anything.
     pub(super) fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
-        let (forecast, next) = (self.state.forecast_bytes(request), self.state.readable().revision + 1);
+        let forecast = self.state.forecast_bytes(request);
+        let next = self.state.readable().revision + 1;
         let outcome = self.fetch_and_apply(request);
         if let Some(bytes) = forecast.filter(|_| request.standby.is_none()) {
             let window = self.state.window().view();
@@ -237,7 +238,8 @@ impl Member {
         if !run.is_in_key_order() {
             return;
         }
-        let (mut walk, mut whole) = (run.restarted(), run.clone());
+        let mut walk = run.restarted();
+        let mut whole = run.clone();
         while !whole.step(&self.state.index().pin()) {}
         let mut rows = Vec::new();
         while !{
@@ -246,7 +248,8 @@ impl Member {
             rows.extend(walk.take_rows());
             done
         } {}
-        let (walked, whole) = (walk.finish(|_| &[]), whole.finish(|_| &[]));
+        let walked = walk.finish(|_| &[]);
+        let whole = whole.finish(|_| &[]);
         assert_eq!(rows, whole.rows);
         assert_eq!((walked.count, walked.more), (whole.count, whole.more));
     }

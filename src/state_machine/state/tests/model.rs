@@ -389,7 +389,8 @@ impl ReferenceKvStore {
                 .map(|(at, _)| at)
                 .collect()
         };
-        let (mut keep, stored) = (live(requested), self.stored());
+        let mut keep = live(requested);
+        let stored = self.stored();
         // A key that the requested revision deleted is not kept, even if that revision put it again.
         let deleted =
             |record: &ModelKeyVersion| record.tombstone && record.revision.main == requested && requested > compact;

@@ -311,11 +311,10 @@ fn recount(quotas: &BTreeMap<&str, (u64, u64)>, lengths: &BTreeMap<String, usize
 /// Whether the change raises a prefix's keys above its limit, and whether it raises its bytes.
 fn excesses(quotas: &BTreeMap<&str, (u64, u64)>, before: &Usages, after: &Usages) -> Vec<(String, bool)> {
     let excess = |(name, new): (&(String, String), &(u64, u64))| {
-        let (old, max) = (before.get(name).copied().unwrap_or_default(), quotas[&name.0[..]]);
-        let (bytes, keys) = (
-            max.0 > 0 && new.0 > old.0.max(max.0),
-            max.1 > 0 && new.1 > old.1.max(max.1),
-        );
+        let old = before.get(name).copied().unwrap_or_default();
+        let max = quotas[&name.0[..]];
+        let bytes = max.0 > 0 && new.0 > old.0.max(max.0);
+        let keys = max.1 > 0 && new.1 > old.1.max(max.1);
         (bytes || keys).then(|| (name.1.clone(), keys))
     };
     after.iter().filter_map(excess).collect()
@@ -323,12 +322,15 @@ fn excesses(quotas: &BTreeMap<&str, (u64, u64)>, before: &Usages, after: &Usages
 
 /// Applies a write to the member, and checks the decision against what the write does in a store without quotas.
 fn check_write(member: &mut Member, quotas: &BTreeMap<&str, (u64, u64)>, request: &InternalRaftRequest) -> bool {
-    let (before, revision, mut free) = (member.value_lengths(), member.view.revision, Member::new());
+    let before = member.value_lengths();
+    let revision = member.view.revision;
+    let mut free = Member::new();
     free.grant(1, 60).unwrap();
     for (key, length) in &before {
         free.put(sized(key, *length)).unwrap();
     }
-    let (result, expected) = (member.apply_raw(request).result, free.apply_raw(request).result);
+    let result = member.apply_raw(request).result;
+    let expected = free.apply_raw(request).result;
     if expected.is_err() {
         assert_eq!(result, expected);
         return false;
@@ -354,7 +356,9 @@ proptest! {
     /// The twin never compacts or restarts, and applies every entry in one step.
     #[test]
     fn usage_equals_a_recount_and_decisions_follow_from_it(steps in steps()) {
-        let (mut member, mut twin, mut quotas) = (Member::new(), Member::new(), BTreeMap::new());
+        let mut member = Member::new();
+        let mut twin = Member::new();
+        let mut quotas = BTreeMap::new();
         member.budget = 1;
         for step in [Step::Revoke].into_iter().chain(steps) {
             let write = match step {

@@ -100,7 +100,8 @@ impl RequestGenerator {
     }
 
     fn put(&mut self) -> PutRequest {
-        let (ignore_value, ignore_lease) = (self.chance(15), self.chance(15));
+        let ignore_value = self.chance(15);
+        let ignore_lease = self.chance(15);
         PutRequest {
             key: self.key(),
             value: if ignore_value { Bytes::new() } else { self.value() },
@@ -233,7 +234,8 @@ impl RequestGenerator {
                 }
             }
             _ => {
-                let (low, high) = (self.compact_revision - 1, self.revision + 1);
+                let low = self.compact_revision - 1;
+                let high = self.revision + 1;
                 let revision = self.random.random_range(low.max(high - 12)..=high);
                 let compaction = pb::CompactionRequest {
                     revision,
@@ -403,7 +405,8 @@ fn same_entries_produce_the_same_state() {
             pair.generator.compact_revision = pair.model.compact_revision;
             let request = pair.generator.request();
             let _ = pair.model.apply(&request);
-            let (ours, theirs) = (pair.member.apply_raw(&request), other.apply_raw(&request));
+            let ours = pair.member.apply_raw(&request);
+            let theirs = other.apply_raw(&request);
             assert_eq!(ours.result.is_ok(), theirs.result.is_ok());
             assert_eq!(ours.result.err(), theirs.result.err());
         }
@@ -414,7 +417,8 @@ fn same_entries_produce_the_same_state() {
         };
         assert_eq!(all(&pair.member), all(&other));
         assert_eq!(pair.member.hash_kv(0), other.hash_kv(0));
-        let (ours, theirs) = (pair.member.state.take_changes(), other.state.take_changes());
+        let ours = pair.member.state.take_changes();
+        let theirs = other.state.take_changes();
         assert_eq!((ours.updates, ours.revision), (theirs.updates, theirs.revision));
     }
 }

@@ -517,7 +517,8 @@ fn changes_after(source: &Member, revision: i64, prefixes: &[Bytes]) -> Replicat
 
 /// Appends changes in parts of random lengths, with restarts in between, and checks that no part shows early.
 fn append_in_parts(standby: &mut Member, changes: &ReplicatedChanges, random: &mut ChaCha8Rng) {
-    let (encoded, before) = (changes.encode_to_vec(), standby.view.revision);
+    let encoded = changes.encode_to_vec();
+    let before = standby.view.revision;
     let mut rest = &encoded[..];
     while !rest.is_empty() {
         assert_eq!(standby.view.revision, before);
@@ -536,8 +537,10 @@ fn append_in_parts(standby: &mut Member, changes: &ReplicatedChanges, random: &m
 fn rule_50_standby_has_the_history_and_the_hashes_of_a_random_source() {
     let mut adopted = 0;
     for seed in 0..60 {
-        let (mut random, mut requests) = (ChaCha8Rng::seed_from_u64(seed), RequestGenerator::new(seed));
-        let (mut source, mut standby) = (Member::new(), Member::new());
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut requests = RequestGenerator::new(seed);
+        let mut source = Member::new();
+        let mut standby = Member::new();
         standby.budget = [1, 3, usize::MAX][seed as usize % 3];
         let follow = request(Action::Follow, if seed % 4 == 0 { &["a", "d"] } else { &[] });
         standby.change(follow.clone()).unwrap();

@@ -209,7 +209,8 @@ impl CursorStackFrame {
         if let Err(reason) = check_key(element.key_length) {
             return corrupt(&self.page, reason);
         }
-        let (key_length, value_length) = (element.key_length as usize, element.value_length as usize);
+        let key_length = element.key_length as usize;
+        let value_length = element.value_length as usize;
         if value_length > VALUE_BYTES_MAX {
             return corrupt(&self.page, "a value is too long");
         }

@@ -87,7 +87,8 @@ impl File {
             page_bytes: meta.page_bytes as usize,
             pages: meta.pages,
         };
-        let (length, needed) = (source.length(), layout.offset(meta.pages));
+        let length = source.length();
+        let needed = layout.offset(meta.pages);
         if length < needed {
             return Err(ReadError::Truncated {
                 file: layout.name,

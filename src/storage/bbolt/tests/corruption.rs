@@ -71,7 +71,8 @@ fn corrupt_leaf_is_reported_with_its_location() {
 fn corrupt_branch_is_reported_with_its_location() {
     let valid = valid();
     let branches = branches(&valid);
-    let (low, top) = (branches[0] as u64, *branches.last().unwrap());
+    let low = branches[0] as u64;
+    let top = *branches.last().unwrap();
     assert_ne!(branches[0], top, "the tree has three levels");
     let at = branches[0] * PAGE;
     expect(&valid, at + 10, &[0, 0], low, "has no children");

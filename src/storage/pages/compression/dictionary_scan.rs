@@ -163,7 +163,8 @@ impl DictionaryScan {
         if self.passes == 0 {
             self.count(hash, value.len());
         }
-        let (bytes, bytes_max) = (self.sample_bytes, self.sample_bytes_max);
+        let bytes = self.sample_bytes;
+        let bytes_max = self.sample_bytes_max;
         let is_wanted = (self.groups.get(&hash)).is_some_and(|group| group.state == GroupState::Wanted);
         let samples = match self.samples.entry(hash) {
             Entry::Occupied(entry) if bytes < bytes_max => &mut entry.into_mut().1,

@@ -75,7 +75,8 @@ impl DictionaryRegistry {
             family_limit(self.bytes_max)
         };
         let name = name.into();
-        let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
+        let dictionary = Dictionary { id, name, content };
+        let mut block = Vec::new();
         if self.bytes + self.reserved + dictionary.bytes() > limit
             || !compressor.compress(&dictionary.content, Lz4DictionarySource::None, &mut block)
         {
@@ -265,7 +266,8 @@ impl ValueCompressor {
     fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
         self.adopt_planned(family);
         let current = self.registry.current.get_mut(family)?;
-        let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
+        let id = current.dictionary.id;
+        let sample_bytes = current.dictionary.content.len();
         let prepared = (self.last_family).get_or_insert_with(|| PreparedDictionary::new(Arc::default()));
         prepared.load(&current.dictionary.content);
         let base = Lz4DictionarySource::Prepared(prepared);

@@ -111,7 +111,8 @@ impl Default for Compressor {
 
 impl Compressor {
     pub(super) fn new() -> Compressor {
-        let (stream, scratch) = (Lz4Stream::new(), Vec::new());
+        let stream = Lz4Stream::new();
+        let scratch = Vec::new();
         Compressor { stream, scratch }
     }
 
@@ -148,7 +149,8 @@ impl Compressor {
                     LZ4_loadDict(stream, window.as_ptr().cast(), window.len() as c_int);
                 }
             }
-            let (from, to) = (input.as_ptr().cast(), output.as_mut_ptr().cast());
+            let from = input.as_ptr().cast();
+            let to = output.as_mut_ptr().cast();
             let written = LZ4_compress_fast_continue(stream, from, to, length, bound, ACCELERATION);
             output.set_len(written.max(0) as usize);
         }
@@ -192,7 +194,8 @@ mod tests {
             inputs in prop::collection::vec((text(9000), 0..4usize), 1..5),
         ) {
             let prepared = PreparedDictionary::new(dictionary.clone().into());
-            let (mut compressor, mut block) = (Compressor::new(), Vec::new());
+            let mut compressor = Compressor::new();
+            let mut block = Vec::new();
             let mut reloaded = PreparedDictionary::new(inputs[0].0.clone().into());
             for (input, kind) in inputs {
                 reloaded.load(prepared.content());

@@ -14,7 +14,8 @@ impl PackedValue {
     fn new(rank: u64, value: &[u8], base: &[u8], compressor: &mut Compressor) -> PackedValue {
         let mut block = Vec::new();
         compressor.compress(value, Lz4DictionarySource::Content(base), &mut block);
-        let (length, block) = (value.len(), block.as_slice().into());
+        let length = value.len();
+        let block = block.as_slice().into();
         PackedValue { rank, length, block }
     }
 

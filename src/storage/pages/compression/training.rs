@@ -148,7 +148,8 @@ impl Training<'_> {
 
     /// The stored size of all values. The `chosen` samples in the dictionary cost nothing and stand for no other value.
     fn extrapolate(&self, sizes: &[usize], chosen: usize) -> Option<u64> {
-        let (values, samples) = (self.values - chosen as u64, (sizes.len() - chosen) as u64);
+        let values = self.values - chosen as u64;
+        let samples = (sizes.len() - chosen) as u64;
         let bytes = sizes.iter().sum::<usize>() as u64;
         (bytes * values).checked_div(samples).or((values == 0).then_some(0))
     }

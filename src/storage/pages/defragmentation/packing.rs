@@ -101,7 +101,8 @@ impl Packing {
     pub(crate) fn next_moves(&self, map: &PageMap, pages_max: u32, used_pages: u32) -> Moves {
         // Moving an extent rewrites its leaf, which leaves a hole in the packed part until a later node fills it.
         let extents_max = (used_pages / PACK_EXTENTS_PART).max(PACK_EXTENTS_MIN);
-        let (mut pages, mut extents) = (0, 0);
+        let mut pages = 0;
+        let mut extents = 0;
         let mut moves = Moves {
             pages: self.left.start..self.left.start,
             keys: BTreeSet::new(),

@@ -123,7 +123,8 @@ impl Root {
 
     /// An empty root without a file: the state of a new store.
     pub fn empty(fields: StateMachineMetadata) -> Root {
-        let (trees, resident) = ([TreeRef::default(); TREE_COUNT], Arc::new(SharedResidentPages::new(0)));
+        let trees = [TreeRef::default(); TREE_COUNT];
+        let resident = Arc::new(SharedResidentPages::new(0));
         Root::new(0, trees, fields, 0, Dictionaries::default(), resident)
     }
 
@@ -260,7 +261,8 @@ impl Root {
     /// The parent of the leaf for `key`, and the leaf's index in it.
     fn parent_of<'c>(&'c self, cache: &'c PageCache, key: &[u8], guard: &'c Guard) -> Option<(Node<'c>, usize)> {
         let start = self.inner.trees[TreeId::Records as usize];
-        let (mut child, mut found) = (start.root?, None);
+        let mut child = start.root?;
+        let mut found = None;
         for level in (1..start.height).rev() {
             let address = child.address(TreeId::Records as u8, level);
             let block = self.inner.resident.get(&address, guard);

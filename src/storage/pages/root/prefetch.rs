@@ -47,8 +47,10 @@ impl Root {
     /// cached. Pass the result to [`Root::record_in`].
     pub fn prefetch(&self, cache: &mut PageCache, ids: &[RecordId]) -> PrefetchedLeafHints {
         assert!(ids.len() <= PREFETCH_BATCH, "{} records together", ids.len());
-        let (tree, mut found) = (TreeId::Records as u8, PrefetchedLeafHints::default());
-        let (resident, guard) = (&*self.inner.resident, &epoch::pin());
+        let tree = TreeId::Records as u8;
+        let mut found = PrefetchedLeafHints::default();
+        let resident = &*self.inner.resident;
+        let guard = &epoch::pin();
         let Some((start, start_level)) = self.common_ancestor(cache, ids, guard) else {
             return found;
         };
@@ -81,8 +83,10 @@ impl Root {
     fn common_ancestor(&self, cache: &mut PageCache, ids: &[RecordId], guard: &Guard) -> Option<(PageAddress, u8)> {
         let tree = TreeId::Records as u8;
         let start = self.inner.trees[usize::from(tree)];
-        let (mut child, mut level) = (start.root?, start.height - 1);
-        let (lowest, highest) = (ids.iter().min()?.encode(), ids.iter().max()?.encode());
+        let mut child = start.root?;
+        let mut level = start.height - 1;
+        let lowest = ids.iter().min()?.encode();
+        let highest = ids.iter().max()?.encode();
         while level > 0 {
             let node = Node::new(self.get_page(cache, &child.address(tree, level), guard).ok()?.bytes());
             let index = node.child_index(&lowest);
@@ -102,7 +106,8 @@ impl Root {
         guard: &Guard,
     ) -> [Option<u32>; PREFETCH_BATCH] {
         let resident = &*self.inner.resident;
-        let (mut values, mut ids) = ([None; PREFETCH_BATCH], [None; PREFETCH_BATCH]);
+        let mut values = [None; PREFETCH_BATCH];
+        let mut ids = [None; PREFETCH_BATCH];
         for (at, path) in paths.iter().enumerate() {
             values[at] = path.and_then(|(id, address)| {
                 let leaf = Node::new(resident.get(&address, guard)?.bytes());

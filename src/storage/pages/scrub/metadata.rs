@@ -77,7 +77,8 @@ impl MetadataScrubber {
 
 impl Attempt {
     fn check_meta_pages(&mut self, bytes: &[u8]) -> Result<(), CorruptMetaPage> {
-        let (commit, free_lists) = (&self.commit, self.free_lists.insert(Vec::new()));
+        let commit = &self.commit;
+        let free_lists = self.free_lists.insert(Vec::new());
         for slot in 0..FIRST_DATA_PAGE as usize {
             let Some(page) = bytes.get(slot * PAGE_BYTES..(slot + 1) * PAGE_BYTES) else {
                 return Err(CorruptMetaPage::BeyondFile { slot });

@@ -145,7 +145,8 @@ impl TreeScrubber {
             }
             return;
         }
-        let (first, tree) = (node.child_index(&key), self.tree);
+        let first = node.child_index(&key);
+        let tree = self.tree;
         self.pending.push((key, node.child(first).1.address(tree, level - 1)));
         let mut later = (first + 1..node.count()).map(|index| node.child(index));
         if level == 1 {

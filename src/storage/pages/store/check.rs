@@ -178,7 +178,8 @@ impl IntegrityChecker<'_> {
         let address = node.address(tree, level);
         let block = self.read(&address)?;
         self.report.nodes += 1;
-        let (page, mut highest) = (Node::new(block.bytes()), node.page);
+        let page = Node::new(block.bytes());
+        let mut highest = node.page;
         let mut extent: Option<(ExtentRef, VerifiedPageBytes)> = None;
         for index in 0..page.count() {
             let key = if level == 0 {

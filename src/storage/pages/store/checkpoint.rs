@@ -358,7 +358,8 @@ impl PageStore {
             "rule 6: pages are reclaimed by the older meta page"
         );
         cut.check()?;
-        let (live, cursor) = (self.live(), PageReclaimCursor::default());
+        let live = self.live();
+        let cursor = PageReclaimCursor::default();
         // On a full disk, pages are relocated to shrink the file only when nothing else needs the space.
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
@@ -375,7 +376,8 @@ impl PageStore {
         (self.was_urgent, self.unplaced_pages) = (cut.urgent, 0);
         let journal = self.space.journal(cut.urgent, below);
         let values = CheckpointValueWriter::new(self.encoder.take(), cut.compressed);
-        let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
+        let space = std::mem::take(&mut self.space);
+        let resident = self.root.inner.resident.clone();
         let mut out = CheckpointPageWriter::new(self.next_generation, space, journal, values, resident);
         // The page that made the last checkpoint abort may be one that only merging reads.
         out.merges_extents = !cut.urgent && !self.has_aborted;
@@ -465,7 +467,9 @@ impl PageStore {
 
     fn read_first_page(&mut self, disk: &mut dyn Disk) -> CheckpointProgress {
         if self.in_flight == 0 {
-            let (file, offset, buffer) = (self.file, 0, AlignedBuffer::zeroed(PAGE_BYTES));
+            let file = self.file;
+            let offset = 0;
+            let buffer = AlignedBuffer::zeroed(PAGE_BYTES);
             self.submit(
                 disk,
                 InFlightDiskOperation::FirstPage,
@@ -489,7 +493,8 @@ impl PageStore {
     fn step_checkpoint(&mut self, disk: &mut dyn Disk) -> CheckpointProgress {
         self.work();
         self.submit_waiting(disk);
-        let (idle, free) = (self.in_flight == 0, self.in_flight < self.slots.len());
+        let idle = self.in_flight == 0;
+        let free = self.in_flight < self.slots.len();
         let StoreActivity::Checkpoint(checkpoint) = &mut self.activity else {
             unreachable!("a checkpoint must be running");
         };
@@ -587,7 +592,9 @@ impl PageStore {
             } else if let Some(write) = checkpoint.next_write(self.in_flight_bytes) {
                 let bytes = write.buffer.len();
                 self.in_flight_bytes += bytes;
-                let (file, offset, buffer) = (self.file, write.offset, write.buffer);
+                let file = self.file;
+                let offset = write.offset;
+                let buffer = write.buffer;
                 let operation = Operation::Write {
                     file,
                     offset,

@@ -216,10 +216,8 @@ impl PageStore {
     }
 
     fn sweep(&mut self, job: &Defragmentation, from: &SweepPosition, pages: u32) -> Sweep {
-        let (stored, bytes_max) = (
-            &self.dictionaries.dictionaries,
-            self.options.compression.dictionary_bytes,
-        );
+        let stored = &self.dictionaries.dictionaries;
+        let bytes_max = self.options.compression.dictionary_bytes;
         // While compression is off, the step gets an encoder too: its values could otherwise grow past the quota.
         let encoder =
             (self.encoder).get_or_insert_with(|| job.retired.encoder(stored, bytes_max, self.options.sampling));

@@ -33,7 +33,8 @@ pub(super) fn read(
         path: path.to_path_buf(),
         source,
     };
-    let (fields, resident) = (meta.fields.clone(), Arc::new(SharedResidentPages::new(0)));
+    let fields = meta.fields.clone();
+    let resident = Arc::new(SharedResidentPages::new(0));
     let root = Root::new(
         meta.generation,
         meta.trees,
@@ -42,12 +43,12 @@ pub(super) fn read(
         Dictionaries::default(),
         resident,
     );
-    let (mut scan, mut cache) = (
-        MetadataTreeScan::new(TreeId::Dictionaries, b""),
-        PageCache::new(WRITER_CACHE_BYTES_MIN),
-    );
+    let mut scan = MetadataTreeScan::new(TreeId::Dictionaries, b"");
+    let mut cache = PageCache::new(WRITER_CACHE_BYTES_MIN);
     // Overflow pages that one checkpoint wrote are consecutive, so the last read serves most cache misses.
-    let (mut start, mut buffer, mut filled) = (0, AlignedBuffer::zeroed(0), 0);
+    let mut start = 0;
+    let mut buffer = AlignedBuffer::zeroed(0);
+    let mut filled = 0;
     loop {
         let load = |key: &[u8], value: &[u8]| match dictionaries.load(key, value) {
             Some(()) => ControlFlow::Continue(()),

@@ -75,7 +75,8 @@ impl PageStore {
             self.erased(outcome);
             return CheckpointProgress::Idle;
         };
-        let (file, end) = (self.file, self.space.file_pages);
+        let file = self.file;
+        let end = self.space.file_pages;
         let place = |pages: &Range<u32>| {
             let offset = u64::from(pages.start) * PAGE_BYTES as u64;
             (offset, AlignedBuffer::zeroed(pages.len() * PAGE_BYTES))

@@ -244,7 +244,8 @@ impl PageStore {
             .map_err(fail)?;
         }
         let (chosen, page) = read_metas(disk, file, path)?;
-        let (meta, slot) = (&chosen.meta, chosen.slot);
+        let meta = &chosen.meta;
+        let slot = chosen.slot;
         let needed = u64::from(meta.last_page() + 1) * PAGE_BYTES as u64;
         if length < needed {
             return Err(FatalStoreError::Truncated {
@@ -280,7 +281,8 @@ impl PageStore {
         space: FreeSpace,
         dictionaries: DictionaryTable,
     ) -> PageStore {
-        let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
+        let stored = dictionaries.dictionaries.clone();
+        let compression = options.compression;
         let encoder = (compression.is_enabled).then(|| {
             Box::new(ValueCompressor::new(
                 &stored,
@@ -509,7 +511,9 @@ impl PageStore {
         let live = self.live();
         let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
         let used_end = roots.map(|root| root.highest + 1).max().unwrap_or(FIRST_DATA_PAGE);
-        let (mut pages, mut among_used, mut end) = (0, 0, used_end);
+        let mut pages = 0;
+        let mut among_used = 0;
+        let mut end = used_end;
         for run in self.space().pinned(self.older_generation, &live) {
             pages += run.len() as u64;
             among_used += u64::from(run.end.min(used_end).saturating_sub(run.start));
@@ -606,7 +610,8 @@ fn read_metas(
         offset,
         reason,
     };
-    let (mut slots, mut pages) = (Vec::with_capacity(2), Vec::with_capacity(2));
+    let mut slots = Vec::with_capacity(2);
+    let mut pages = Vec::with_capacity(2);
     for page in 0..2 {
         let offset = page * PAGE_BYTES as u64;
         let (buffer, length) = disk
@@ -629,7 +634,8 @@ fn read_metas(
 }
 
 fn write_meta(disk: &mut dyn Disk, file: FileId, slot: usize, buffer: AlignedBuffer) -> Result<(), DiskError> {
-    let (offset, durable) = ((slot * PAGE_BYTES) as u64, true);
+    let offset = (slot * PAGE_BYTES) as u64;
+    let durable = true;
     let write = Operation::Write {
         file,
         offset,

@@ -175,7 +175,8 @@ impl PageStore {
     /// Blocks; nothing else may be in flight on the disk.
     pub fn verify_reserve(&mut self, disk: &mut dyn Disk) -> Result<(), FatalStoreError> {
         assert!(self.is_idle(), "a running checkpoint owns the free space");
-        let (file, end) = (self.file, u64::from(self.space.file_pages) * PAGE_BYTES as u64);
+        let file = self.file;
+        let end = u64::from(self.space.file_pages) * PAGE_BYTES as u64;
         // Test for half of the full-disk reserve: writes may fill that much before a checkpoint has to succeed.
         let length = u64::from((self.options.reserve_pages / 2).min(self.space.growth_left())) * PAGE_BYTES as u64;
         if length == 0 {
@@ -272,7 +273,8 @@ impl PageStore {
         }
         let short = self.unplaced_pages.saturating_mul(SCATTERED_RUN_FACTOR);
         let wanted = (self.space.reserve + HEADROOM_PAGES).max(short);
-        let (mut budget, mut pages) = (wanted.min(self.space.growth_left()), 0);
+        let mut budget = wanted.min(self.space.growth_left());
+        let mut pages = 0;
         for (run, mut start) in self.backed_runs() {
             let end = start + run;
             while run < short && end != self.space.file_pages && start < end && budget > 0 {
@@ -314,7 +316,8 @@ impl PageStore {
     }
 
     fn plan_allocation(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
-        let (mut missing, before) = (self.missing_pages(), steps.len());
+        let mut missing = self.missing_pages();
+        let before = steps.len();
         let space = &mut self.space;
         // After a restart no free page is known to have blocks. The file grows only by what all of them cannot cover,
         // or every restart would add another reserve.
@@ -408,7 +411,8 @@ impl PageStore {
             return CheckpointProgress::Idle;
         };
         work.running = Some(step);
-        let (file, bytes) = (self.file, |pages: u32| u64::from(pages) * PAGE_BYTES as u64);
+        let file = self.file;
+        let bytes = |pages: u32| u64::from(pages) * PAGE_BYTES as u64;
         let operation = match step {
             DiskSpaceOperation::Truncate { pages } => Operation::Truncate {
                 file,

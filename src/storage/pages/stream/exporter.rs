@@ -151,7 +151,8 @@ impl PageStreamExporter {
                 self.copy_leaf(Node::new(leaf.bytes()), out);
             }
             StoredPageKind::Node { level, .. } => {
-                let (bytes, children) = (self.take(&address)?, Vec::new());
+                let bytes = self.take(&address)?;
+                let children = Vec::new();
                 self.path.push(OpenNode { bytes, level, children });
             }
         }
@@ -162,7 +163,9 @@ impl PageStreamExporter {
     /// Queues the next children of the innermost open node, or copies it, or begins the next tree, or ends the stream.
     fn continue_walk(&mut self, out: &mut Vec<u8>) {
         if let Some(open) = self.path.last() {
-            let (node, next, tree) = (Node::new(open.bytes.bytes()), open.children.len(), self.tree());
+            let node = Node::new(open.bytes.bytes());
+            let next = open.children.len();
+            let tree = self.tree();
             if next == node.count() {
                 return self.copy_inner(out);
             }
@@ -183,8 +186,10 @@ impl PageStreamExporter {
     }
 
     fn copy_leaf(&mut self, leaf: Node<'_>, out: &mut Vec<u8>) {
-        let (mut entries, mut ends) = (Vec::with_capacity(PAGE_BYTES), Vec::with_capacity(leaf.count()));
-        let (mut last, mut highest) = (None, self.position.page());
+        let mut entries = Vec::with_capacity(PAGE_BYTES);
+        let mut ends = Vec::with_capacity(leaf.count());
+        let mut last = None;
+        let mut highest = self.position.page();
         for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
             let overflow = entry.overflow.map(|overflow| {
                 // The entries of a shared extent are consecutive.
@@ -208,7 +213,8 @@ impl PageStreamExporter {
 
     fn copy_inner(&mut self, out: &mut Vec<u8>) {
         let open = self.path.pop().expect("a node is open");
-        let (mut entries, mut ends) = (Vec::with_capacity(PAGE_BYTES), Vec::with_capacity(open.children.len()));
+        let mut entries = Vec::with_capacity(PAGE_BYTES);
+        let mut ends = Vec::with_capacity(open.children.len());
         for (index, child) in open.children.iter().enumerate() {
             node::encode_inner_entry(&mut entries, Node::new(open.bytes.bytes()).child(index).0, child);
             ends.push(entries.len());
@@ -218,7 +224,8 @@ impl PageStreamExporter {
 
     /// Appends a node with the `entries` that end at `ends`, and gives its reference to its parent.
     fn put_node(&mut self, level: u8, highest: u32, entries: &[u8], ends: &[usize], out: &mut Vec<u8>) {
-        let (page, tree) = (self.position.page(), self.tree());
+        let page = self.position.page();
+        let tree = self.tree();
         let start = |index: usize| index.checked_sub(1).map_or(0, |before| ends[before]);
         let entries = (0..ends.len()).map(|index| &entries[start(index)..ends[index]]);
         let checksum = node::build(append_page(out), (tree, level), (page, GENERATION), entries);

@@ -143,7 +143,8 @@ impl PageStreamVerifier {
 
     /// The verified stream; `None` if it has not ended.
     pub fn finish(self) -> Option<VerifiedPageStream> {
-        let (meta, references) = (self.meta?, self.references);
+        let meta = self.meta?;
+        let references = self.references;
         Some(VerifiedPageStream { meta, references })
     }
 
@@ -164,7 +165,8 @@ impl PageStreamVerifier {
     }
 
     fn push_node(&mut self, page: &[u8]) -> Result<(), StreamDefect> {
-        let (tree, level) = (page[5], page[6]);
+        let tree = page[5];
+        let level = page[6];
         let top = NodeRef {
             page: self.position.page(),
             highest: self.position.page(),
@@ -200,7 +202,8 @@ impl PageStreamVerifier {
 
     /// Queues the extents of a leaf, and counts its uses of dictionaries.
     fn take_leaf(&mut self, leaf: Node<'_>, mut top: NodeRef, tree: u8) -> Result<Subtree, StreamDefect> {
-        let (mut extents, mut dictionaries) = (Vec::<ExtentRef>::new(), Vec::new());
+        let mut extents = Vec::<ExtentRef>::new();
+        let mut dictionaries = Vec::new();
         for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
             if tree == TreeId::Records as u8 {
                 let record = parse(&entry).ok_or(StreamDefect::NotARecord)?;

@@ -56,7 +56,8 @@ fn file_size_stabilizes_under_updates() {
         let (mut disk, mut store) = created();
         let (model, sizes) = age(&mut disk, &mut store, 2000, 60, length);
         assert_matches_model(&mut disk, &store, &model);
-        let (early, late) = (sizes[15..30].iter().max().unwrap(), sizes[45..].iter().max().unwrap());
+        let early = sizes[15..30].iter().max().unwrap();
+        let late = sizes[45..].iter().max().unwrap();
         assert!(late * 10 <= early * 11, "grows: {sizes:?}");
         let live = model.records.len() as u64 * (length as u64 + 40);
         assert!(*late < 5 * live, "{late} bytes for {live}");
@@ -106,7 +107,8 @@ fn space_is_released_online() {
         assert_matches_model(&mut disk, &store, &model);
         sizes.push(store.size());
     }
-    let (size, in_use) = (store.size(), store.size_in_use());
+    let size = store.size();
+    let in_use = store.size_in_use();
     assert!(
         size < full / 5 && size < 3 * in_use,
         "{size} bytes of {full}, {in_use} in use: {sizes:?}"
@@ -178,7 +180,8 @@ fn restarts_do_not_grow_the_file() {
     let mut disk = MemoryDisk::new();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options.clone()).unwrap();
     let (model, _) = age(&mut disk, &mut store, 4000, 8, 5000);
-    let (size, file_pages) = (store.size(), store.space.file_pages);
+    let size = store.size();
+    let file_pages = store.space.file_pages;
     for _ in 0..5 {
         store = PageStore::open(&mut disk, Path::new(PATH), options.clone()).unwrap();
         let unchanged = CheckpointInput::new(model.fields.clone(), 0);
@@ -205,7 +208,8 @@ fn headroom_does_not_count_as_size() {
         store.set_extra_headroom(extra_headroom);
         store.settle(&mut disk).unwrap();
         age(&mut disk, &mut store, 30, 1, 260_000);
-        let (size, in_use) = (store.size(), store.size_in_use());
+        let size = store.size();
+        let in_use = store.size_in_use();
         assert!(size < in_use / 10 * 11, "{in_use} of {size} bytes are in use");
     }
 }
@@ -220,7 +224,8 @@ fn gaps_between_the_first_large_values_do_not_count_as_size() {
     let mut disk = MemoryDisk::new();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     age(&mut disk, &mut store, 300, 1, 90_100);
-    let (size, in_use) = (store.size(), store.size_in_use());
+    let size = store.size();
+    let in_use = store.size_in_use();
     assert!(size < in_use / 10 * 11, "{in_use} of {size} bytes are in use");
 }
 

@@ -257,7 +257,8 @@ fn reused_write_buffers_leave_no_old_bytes_in_the_padding() {
 
 #[test]
 fn a_migration_survives_a_power_cut_at_every_operation() {
-    let (mut disk, mut model) = (FaultyDisk::new(7), ExpectedStoreData::default());
+    let mut disk = FaultyDisk::new(7);
+    let mut model = ExpectedStoreData::default();
     disk.set_delay_us(10..500);
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options()).unwrap();
     let mut rng = StdRng::seed_from_u64(7);
@@ -272,7 +273,9 @@ fn a_migration_survives_a_power_cut_at_every_operation() {
         .for_each(|record| record.value.truncate(100));
     store.run(&mut disk, first.cut()).unwrap().unwrap();
     model.apply(&first);
-    let (before, mut rounds, mut cuts) = (store.size_in_use(), 0, 0);
+    let before = store.size_in_use();
+    let mut rounds = 0;
+    let mut cuts = 0;
     loop {
         store = PageStore::open(&mut disk, Path::new(PATH), compressing()).unwrap();
         let migration = unmigrated(&mut disk, &store).head(1);

@@ -30,7 +30,8 @@ const PODS: Shape = Shape {
 impl Shape {
     /// A fifth of a value is common to all, and a thirtieth is its own. The rest is its family's.
     fn object(&self, number: u64, rng: &mut StdRng) -> (Bytes, Bytes) {
-        let (family, length) = (number / self.members, self.length);
+        let family = number / self.members;
+        let length = self.length;
         let key = format!("/registry/kind{}/shop/web{family}-{number}", family % self.classes);
         let own = noise(rng.random(), length / 30);
         let mut value = [own, noise(u64::MAX, length / 5), noise(family, length)].concat();
@@ -52,7 +53,8 @@ impl Shape {
     /// Creates the objects family by family, updates them in random order, and compacts. Returns the size in use, and
     /// the remaining records.
     fn source(&self) -> (u64, Vec<KeyVersionToStore>) {
-        let (mut disk, mut rng) = (MemoryDisk::new(), StdRng::seed_from_u64(1));
+        let mut disk = MemoryDisk::new();
+        let mut rng = StdRng::seed_from_u64(1);
         let mut store = self.create(&mut disk);
         let count = self.families * self.members;
         let mut order: Vec<u64> = (0..count).chain(0..count).collect();
@@ -77,7 +79,8 @@ impl Shape {
     fn copy(&self, records: &[KeyVersionToStore]) -> (PageStore, usize) {
         let mut disk = MemoryDisk::new();
         let mut store = self.create(&mut disk);
-        let (mut scan, mut passes) = (store.dictionary_scan().unwrap(), 0);
+        let mut scan = store.dictionary_scan().unwrap();
+        let mut passes = 0;
         while passes == 0 || scan.end_pass() {
             records
                 .iter()

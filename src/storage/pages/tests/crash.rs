@@ -80,7 +80,8 @@ pub(super) fn drive_running(
 
 #[test]
 fn a_power_cut_at_any_moment_leaves_the_last_or_the_new_state() {
-    let (mut outcomes, mut points) = ([0, 0], 0);
+    let mut outcomes = [0, 0];
+    let mut points = 0;
     for seed in 0..6 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, _) = created(seed);
@@ -207,7 +208,8 @@ fn fail_sync_during_open(disk: &mut FaultyDisk, seed: u64) {
 
 #[test]
 fn open_rewrites_a_meta_page_dropped_by_a_failed_sync() {
-    let (mut adopted, mut inspections) = (0, 0);
+    let mut adopted = 0;
+    let mut inspections = 0;
     for seed in 0..4 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, mut store) = created(seed);

@@ -103,7 +103,8 @@ impl<D: Disk> Fixture<D> {
     }
 
     fn assert_packed(&self, case: impl std::fmt::Debug) {
-        let (size, in_use) = (self.store.size(), self.store.size_in_use());
+        let size = self.store.size();
+        let in_use = self.store.size_in_use();
         assert!(size <= in_use + in_use / 10, "{case:?}: {size} bytes for {in_use}");
     }
 }
@@ -135,7 +136,8 @@ fn any_mix_of_sizes_is_packed_within_a_tenth_using_little_extra_space() {
         let length = |rng: &mut StdRng| (300.0 * 5000f64.powf(rng.random())) as usize;
         let lengths: Vec<usize> = (0..rng.random_range(1..5)).map(|_| length(&mut rng)).collect();
         for _ in 0..rng.random_range(2..7) {
-            let (is_mixed, mut bytes) = (rng.random_bool(0.5), rng.random_range(MIB..5 * MIB) as usize);
+            let is_mixed = rng.random_bool(0.5);
+            let mut bytes = rng.random_range(MIB..5 * MIB) as usize;
             let mut length = *lengths.choose(&mut rng).unwrap();
             fixture.put_lengths(std::iter::from_fn(|| {
                 length = *lengths.choose(&mut rng).filter(|_| is_mixed).unwrap_or(&length);
@@ -143,13 +145,15 @@ fn any_mix_of_sizes_is_packed_within_a_tenth_using_little_extra_space() {
                 Some(length)
             }));
             if rng.random_bool(0.5) {
-                let (share, below) = (rng.random_range(0.1..0.7), *lengths.choose(&mut rng).unwrap());
+                let share = rng.random_range(0.1..0.7);
+                let below = *lengths.choose(&mut rng).unwrap();
                 fixture.delete(|record| record.value.len() <= below && rng.random_bool(share));
             }
         }
         fixture.delete(|record| record.id.main % 3 == 0);
         let end = |store: &PageStore| u64::from(store.space.file_pages) * PAGE_BYTES as u64;
-        let (size, before) = (fixture.store.size(), end(&fixture.store));
+        let size = fixture.store.size();
+        let before = end(&fixture.store);
         let between = |fixture: &mut Fixture<MemoryDisk>| {
             assert!(end(&fixture.store) <= before + 8 * MIB, "seed {seed}: the file grew");
             assert!(
@@ -269,7 +273,8 @@ fn interleaved_families_keep_their_compression_at_the_dictionary_limit() {
     fixture.delete(|record| record.id.main <= 3000);
     let before = fixture.store.size_in_use();
     fixture.defragment(|_| ()).unwrap();
-    let (after, dictionaries) = (fixture.store.size_in_use(), fixture.store.dictionary_usage());
+    let after = fixture.store.size_in_use();
+    let dictionaries = fixture.store.dictionary_usage();
     assert!(after <= before + before / 10, "{after} bytes, {before} before");
     assert!(
         (800 << 10..=dictionaries.capacity).contains(&dictionaries.bytes),

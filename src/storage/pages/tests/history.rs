@@ -62,13 +62,13 @@ impl Disk for CountingDisk<'_> {
 
 #[test]
 fn values_share_pages_once_the_records_between_them_are_deleted() {
-    let ((mut disk, mut store), mut model) = (created(), ExpectedStoreData::default());
-    let (history, leases) = (
-        heartbeats_and_pods(2..10_002),
-        (2..10_002).filter(|main| main % POD_INTERVAL != 0),
-    );
+    let (mut disk, mut store) = created();
+    let mut model = ExpectedStoreData::default();
+    let history = heartbeats_and_pods(2..10_002);
+    let leases = (2..10_002).filter(|main| main % POD_INTERVAL != 0);
     store.run(&mut disk, history.cut()).unwrap().unwrap();
-    let (pages, deletion) = (store.size_in_use() as usize / PAGE_BYTES, deleting(leases));
+    let pages = store.size_in_use() as usize / PAGE_BYTES;
+    let deletion = deleting(leases);
     let (remaining, reads, _) = run_counted(&mut disk, &mut store, deletion.cut());
     model.apply(&history);
     model.apply(&deletion);
@@ -137,7 +137,8 @@ fn values_as_small_as_a_lease_object_are_compressed() {
         compression: CompressionOptions::enabled(true),
         ..options()
     };
-    let (mut disk, mut model) = (MemoryDisk::new(), ExpectedStoreData::default());
+    let mut disk = MemoryDisk::new();
+    let mut model = ExpectedStoreData::default();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     let mut batch = heartbeats_and_pods(2..5002);
     // No value compresses on its own.

@@ -35,7 +35,8 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &ExpectedStoreData
         }
     }
     let share = [0.0, 0.0, 0.05, 0.5, 0.95][rng.random_range(0..5)];
-    let (from, to) = (rng.random_range(0..=main), rng.random_range(0..=main));
+    let from = rng.random_range(0..=main);
+    let to = rng.random_range(0..=main);
     let range = RecordId::new(from.min(to), 0)..RecordId::new(from.max(to), 0);
     batch.deletes = model
         .records

@@ -26,7 +26,8 @@ fn in_memory(root: &Root, mains: impl Iterator<Item = i64>) -> Vec<i64> {
 }
 
 pub(super) fn preload(disk: &mut dyn Disk, store: &PageStore) -> usize {
-    let (mut preload, mut count) = (PagePreloadProgress::default(), 0);
+    let mut preload = PagePreloadProgress::default();
+    let mut count = 0;
     while let Some(reads) = preload.step(store.root()) {
         for read in reads {
             let (bytes, length) = disk.read(store.file(), read.offset(), read.length()).unwrap();
@@ -50,7 +51,8 @@ fn prefetched_leaves_lead_to_the_same_records_as_a_descent() {
         ..CheckpointBatch::default()
     };
     store.run(&mut disk, batch.cut()).unwrap().unwrap();
-    let (root, cache) = (store.root(), &mut PageCache::new(0));
+    let root = store.root();
+    let cache = &mut PageCache::new(0);
     // Batches within one leaf, across leaves and across inner nodes, in no order.
     for step in [0, 1, 20, 1500] {
         for first in (0..END + 10).step_by(7) {
@@ -102,7 +104,9 @@ fn leaves_stay_resident_while_values_are_evicted() {
     let (mut disk, mut store) = filled(2 << 20);
     store.run(&mut disk, pods(1002..2002).cut()).unwrap().unwrap();
     assert!(in_memory(store.root(), 2..2002).len() < 1000);
-    let (mut scan, mut cache, mut records) = (KeyVersionScan::new(RecordId::ZERO), PageCache::new(0), 0);
+    let mut scan = KeyVersionScan::new(RecordId::ZERO);
+    let mut cache = PageCache::new(0);
+    let mut records = 0;
     let count = |_: KeyVersionHeader<'_>| {
         records += 1;
         std::ops::ControlFlow::Continue(())
@@ -197,7 +201,9 @@ fn a_preload_fills_the_resident_set_although_the_newest_revisions_hold_little_da
 #[test]
 fn readers_see_whole_records_while_pages_are_evicted() {
     let (mut disk, mut store) = filled(16 << 20);
-    let (root, expected, done) = (store.root().clone(), pods(2..1002), AtomicBool::new(false));
+    let root = store.root().clone();
+    let expected = pods(2..1002);
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut cache = PageCache::new(0);
@@ -237,7 +243,8 @@ fn pages_of_scans_and_of_old_commits_do_not_become_resident() {
 #[test]
 fn request_to_a_large_store_reads_only_the_blocks_of_its_value() {
     use rand::{RngCore, SeedableRng};
-    let (mut rng, mut disk) = (rand::rngs::StdRng::seed_from_u64(1), MemoryDisk::new());
+    let mut rng = rand::rngs::StdRng::seed_from_u64(1);
+    let mut disk = MemoryDisk::new();
     // Without compression, records have no checksums.
     let options = Options {
         compression: CompressionOptions::enabled(true),
@@ -256,7 +263,8 @@ fn request_to_a_large_store_reads_only_the_blocks_of_its_value() {
     }
     let root = store.run(&mut disk, batch.cut()).unwrap().unwrap().root;
     for expected in &batch.records {
-        let (cache, mut last) = (&mut PageCache::for_requests(1 << 20), None);
+        let cache = &mut PageCache::for_requests(1 << 20);
+        let mut last = None;
         let found = load(&mut disk, &store, &root, cache, |cache| {
             last = root.missing_page(cache, expected.id, true).or(last);
             root.record(cache, expected.id)

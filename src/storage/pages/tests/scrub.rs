@@ -24,7 +24,9 @@ fn pass_reads_every_live_page_of_a_tall_tree_and_ends_although_records_are_added
     let mut revision = 0;
     while let PageScrubStep::Read(ranges) = scrubber.step(&store.unpinned_commit()) {
         for range in ranges {
-            let (bytes, length) = (disk.read(store.file(), range.start, (range.end - range.start) as usize)).unwrap();
+            let (bytes, length) = disk
+                .read(store.file(), range.start, (range.end - range.start) as usize)
+                .unwrap();
             scrubber.completed(Ok(&bytes[..length]));
             pages.extend(
                 range

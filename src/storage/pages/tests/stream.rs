@@ -21,7 +21,8 @@ struct Source {
 impl Source {
     /// A store that random writes and deletes have fragmented.
     fn new(seed: u64, rounds: usize, size: usize) -> Source {
-        let (mut rng, mut disk) = (StdRng::seed_from_u64(seed), MemoryDisk::new());
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut disk = MemoryDisk::new();
         let store = PageStore::create(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
         let model = ExpectedStoreData::default();
         let mut source = Source {
@@ -50,7 +51,8 @@ impl Source {
         mut exporter: PageStreamExporter,
         mut between: impl FnMut(&mut Source),
     ) -> Result<(PageStreamPosition, Vec<u8>), ReadFailure> {
-        let (mut start, mut bytes) = (None, Vec::new());
+        let mut start = None;
+        let mut bytes = Vec::new();
         loop {
             match exporter.step()? {
                 PageStreamStep::Skipping => {}
@@ -157,7 +159,8 @@ fn tree_of_three_levels_is_copied() {
 fn checkpoints_and_a_defragmentation_during_a_stream_do_not_change_it() {
     let mut source = Source::new(3, 10, 100);
     let (_, undisturbed) = source.stream(START);
-    let (mut parts, mut steps) = (0, 0);
+    let mut parts = 0;
+    let mut steps = 0;
     let disturbed = source.drain(source.exporter(START), |source| {
         parts += 1;
         source.change(20);
@@ -184,7 +187,8 @@ fn stream_of_an_expired_commit_fails_without_reporting_corruption() {
 
 #[test]
 fn stream_resumes_after_any_page_and_begins_anew_if_its_start_has_changed() {
-    let (mut source, mut other) = (Source::new(5, 6, 20), Source::new(6, 6, 20));
+    let mut source = Source::new(5, 6, 20);
+    let mut other = Source::new(6, 6, 20);
     let (_, whole) = source.stream(START);
     for cut in (0..whole.len()).step_by(PAGE_BYTES) {
         let mut verifier = PageStreamVerifier::default();

@@ -62,7 +62,9 @@ fn held_roots_never_change_under_readers_on_other_threads() {
     let readers: Vec<_> = (0..2)
         .map(|_| {
             let last_read = Arc::new(AtomicU64::new(0));
-            let (published, stop, read) = (Arc::clone(&published), Arc::clone(&stop), Arc::clone(&last_read));
+            let published = Arc::clone(&published);
+            let stop = Arc::clone(&stop);
+            let read = Arc::clone(&last_read);
             let mut disk = disk.clone();
             let reader = std::thread::spawn(move || {
                 let mut cache = PageCache::new(0);

@@ -293,7 +293,8 @@ pub fn recover<D: Disk + ?Sized>(
     log.finish();
     rewrite_tail(disk, directory, &mut last, &scanned, repair.as_ref(), &options)?;
 
-    let (window, tail_bytes) = (last.window(), scanned.end as usize % ALIGNMENT);
+    let window = last.window();
+    let tail_bytes = scanned.end as usize % ALIGNMENT;
     let tail = window.bytes[(scanned.end - window.base) as usize - tail_bytes..][..tail_bytes].to_vec();
     let active = ActiveSegment::new(last.file, last.name, scanned.end, tail, scanned.crc, scanned.key);
     let last_index = log.last_index;
@@ -402,7 +403,8 @@ fn read_segment<D: Disk + ?Sized>(
     previous: Option<(SegmentName, u32)>,
     log: &mut ReplayState,
 ) -> Result<SegmentScanResult, Error> {
-    let (name, path) = (segment.name, segment.path.clone());
+    let name = segment.name;
+    let path = segment.path.clone();
     let scanned = segment.scan(disk, previous.map(|(_, crc)| crc), |place, kind, data| {
         log.add_record(name, place, kind, data)
             .map_err(|defect| Error::Corrupt {
@@ -656,7 +658,8 @@ impl ReplayState {
         self.snapshots.retain(|snapshot| snapshot.index <= commit);
         let last = self.after + self.entries.len() as u64;
         if let Some(installed) = self.snapshots.iter().rev().find(|snapshot| snapshot.index > last) {
-            let (index, term) = (installed.index, installed.term);
+            let index = installed.index;
+            let term = installed.term;
             self.reset_to_snapshot(index, term);
         }
     }

@@ -145,7 +145,8 @@ impl Segment {
     ) -> Result<AlignedBuffer, Error> {
         // Rereading from disk is safe for WAL batches before the buffered part: each was durable before the next began.
         let mut buffer = AlignedBuffer::zeroed(length);
-        let (mut at, stop) = (offset, end.min(offset + length as u64));
+        let mut at = offset;
+        let stop = end.min(offset + length as u64);
         while at < stop.min(self.base) {
             let mut spare = None;
             let piece = read(disk, self.file, &self.path, at..stop.min(self.base), &mut spare)?;

@@ -39,7 +39,9 @@ pub fn scan_valid_records<D: Disk + ?Sized>(
 ) -> Result<ValidRecordsScan, Error> {
     let names = synced_names(disk, directory, options)?;
     let names = &names[first_contiguous(&names)..];
-    let (mut term, mut commit, mut snapshots) = (0, 0, Vec::new());
+    let mut term = 0;
+    let mut commit = 0;
+    let mut snapshots = Vec::new();
     let mut is_complete = names.first().is_some_and(|name| name.first_index <= 1);
     for name in names {
         let mut segment = match Segment::open(disk, directory, *name, options) {
@@ -118,7 +120,9 @@ fn first_block(
     start: &Snapshot,
     options: &Options,
 ) -> AlignedBuffer {
-    let (key, commit, mut data) = (BatchMarkerSecret(options.mark_key), start.index, Vec::new());
+    let key = BatchMarkerSecret(options.mark_key);
+    let commit = start.index;
+    let mut data = Vec::new();
     start.encode(&mut data);
     let mut block = AlignedBuffer::zeroed(2 * ALIGNMENT + data.len());
     let (length, crc) = write_head(&mut block, name, 0, metadata, &HardState { term, vote: 0, commit }, key);

@@ -139,7 +139,8 @@ fn rule_1_etcd_segment_is_rewritten_entirely() {
         let (file, _) = harness.disk.open(&path, OpenMode::Existing).unwrap();
         let mut buffer = AlignedBuffer::zeroed(bytes.len());
         buffer.copy_from_slice(&bytes);
-        let (offset, durable) = (0, false);
+        let offset = 0;
+        let durable = false;
         let write = Operation::Write {
             file,
             offset,

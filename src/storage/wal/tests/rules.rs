@@ -289,7 +289,8 @@ fn rule_4_segment_is_preallocated_and_durably_renamed_before_its_first_batch() {
     assert_eq!(harness.writer.segments().len(), 2);
     let events: Vec<CompletedDiskOp> = harness.disk.events().iter().cloned().collect();
     let temporary = Path::new(DIRECTORY).join("0.tmp");
-    let (old, new) = (harness.segment_path(0), harness.segment_path(1));
+    let old = harness.segment_path(0);
+    let new = harness.segment_path(1);
     let on = |path: &Path, operation: &'static str| {
         let path = path.to_path_buf();
         move |event: &CompletedDiskOp| event.path == path && event.operation == operation
@@ -432,7 +433,8 @@ fn missing_foreign_or_unchained_segment_fails_startup() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.flush_each(1..=60, 2000);
     assert!(harness.writer.segments().len() >= 4);
-    let (first, second) = (harness.segment_path(0), harness.segment_path(1));
+    let first = harness.segment_path(0);
+    let second = harness.segment_path(1);
     let names: Vec<SegmentName> = harness.writer.segments().collect();
 
     let mut missing = harness.disk.clone();

@@ -224,7 +224,8 @@ fn blocked_by_large_entry(seed: u64, options: &Options, length: usize) -> WalWri
 fn rule_8_batch_that_exceeds_a_segment_waits_for_space() {
     // The second segment size is for a follower whose --max-request-bytes is below the leader's.
     for segment_bytes in [SEGMENT, 8 << 20] {
-        let (step, length) = (SEGMENT, 4 << 20);
+        let step = SEGMENT;
+        let length = 4 << 20;
         let options = Options {
             segment_bytes,
             capacity: crate::wal::CapacityBounds {

@@ -54,7 +54,8 @@ fn without_last(harness: &WalWriterFixture, count: usize) -> Option<IncompleteWa
 #[test]
 fn crash_at_any_step_is_accepted_and_loss_of_an_acknowledged_batch_is_not() {
     for seed in 0..10 {
-        let (mut harness, mut random) = (tracked(seed), SeededRng::new(seed));
+        let mut harness = tracked(seed);
+        let mut random = SeededRng::new(seed);
         while harness.writer.segments().len() < 5 {
             if harness.writer.is_idle() {
                 harness.put(1, harness.writer.last_index() + 1, 5000);

@@ -19,7 +19,9 @@ fn delta(index: u64, length: usize) -> Entry {
 fn layout(fixture: &WalWriterFixture, position: usize) -> String {
     let volume = fixture.disk.volume();
     let inode = volume.resolve(&fixture.segment_path(position)).unwrap();
-    let (bytes, mut at, mut letters) = (volume.contents(inode).unwrap().to_vec(), 0, String::new());
+    let bytes = volume.contents(inode).unwrap().to_vec();
+    let mut at = 0;
+    let mut letters = String::new();
     while let FrameReadResult::Record { record, next } = read_frame(&bytes, at) {
         letters.extend(match RecordKind::from_number(record.kind).unwrap() {
             RecordKind::Entry if Entry::decode(record.data).unwrap().is_delta() => Some('d'),

@@ -36,7 +36,8 @@ impl Writer {
         if self.active.allocation_retry_at.is_some_and(|at| now < at) {
             return;
         }
-        let (file, offset) = (self.active.file, self.blocks_end());
+        let file = self.active.file;
+        let offset = self.blocks_end();
         let end = (self.active.offset + bytes as u64).next_multiple_of(ALIGNMENT as u64);
         let length = end - offset;
         self.current = WalWriterIoState::Allocating { end };
@@ -60,7 +61,8 @@ impl Writer {
         let active = &mut self.active;
         active.allocation_retry_at = Some(now + WAL_SPACE_RETRY);
         let prepared = active.allocated_to.max(active.lengthened_to);
-        let (file, length) = (active.file, prepared.max(self.options.segment_bytes));
+        let file = active.file;
+        let length = prepared.max(self.options.segment_bytes);
         self.current = WalWriterIoState::Releasing { submitted: true };
         disk.submit(self.options.tokens.start, Operation::Truncate { file, length });
     }
@@ -82,7 +84,8 @@ impl Writer {
 
     /// Takes the next step toward a durable length that covers a batch of at most `bytes`.
     pub(super) fn lengthen<D: Disk + ?Sized>(&mut self, disk: &mut D, bytes: usize) {
-        let (file, end) = (self.active.file, self.active.offset + bytes as u64);
+        let file = self.active.file;
+        let end = self.active.offset + bytes as u64;
         let is_sync = end <= self.active.lengthened_to;
         // The length has a margin, because the batch can grow during these steps. It is small, because recovery writes
         // zeros over it, also on a nearly full disk.

@@ -568,7 +568,8 @@ impl Writer {
     /// A batch without records raises the segment's version (safety rule 48). That needs a batch of its own, because an
     /// older release could take an unknown record in the last batch for a torn write, and discard the entries after it.
     fn next_batch(&self) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, MARK_BYTES_MAX);
+        let mut count = 0;
+        let mut bytes = MARK_BYTES_MAX;
         let bytes_max = if self.is_slow {
             self.slow_batch_bytes().max(WAL_BATCH_BYTES_MAX)
         } else {
@@ -618,7 +619,8 @@ impl Writer {
     fn submit_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, key: BatchMarkerSecret, count: usize, bytes: usize) {
         self.assert_ready_for_batch(count);
         let active = &self.active;
-        let (offset, crc) = (active.offset, active.crc);
+        let offset = active.offset;
+        let crc = active.crc;
         let place = FramePosition { offset, crc };
         let start = active.tail.len();
         let mut buffer = match self.spare.take_if(|spare| spare.capacity() >= start + bytes) {
@@ -634,7 +636,9 @@ impl Writer {
         if count == 0 {
             frames.put_version(DELTAS_VERSION);
         }
-        let (mut through, mut entries, mut scratch) = (self.durable, 0, Vec::new());
+        let mut through = self.durable;
+        let mut entries = 0;
+        let mut scratch = Vec::new();
         for item in self.queue.drain(..count) {
             self.queued_bytes -= item.payload.bytes_max();
             entries += usize::from(matches!(item.payload, WalRecordPayload::Entry(_)));
@@ -656,7 +660,8 @@ impl Writer {
         if self.options.pad_batches {
             frames.pad_to(ALIGNMENT);
         }
-        let (position, crc) = (frames.position(), frames.crc());
+        let position = frames.position();
+        let crc = frames.crc();
         assert!(position <= start + bytes, "a batch is longer than was planned");
         let length = position.next_multiple_of(ALIGNMENT);
         buffer[position..length].fill(0);

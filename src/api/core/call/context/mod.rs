@@ -139,7 +139,9 @@ impl CallParts<'_> {
     where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
-        let (core, caller, reads_at) = (task.core.clone(), task.caller, task.reads_at.clone());
+        let core = task.core.clone();
+        let caller = task.caller;
+        let reads_at = task.reads_at.clone();
         // An `async` block stores a future twice if it captures and awaits it, and these have kilobytes.
         let body = Box::pin(body(task));
         let charge = self.calls.get(caller).map(|state| state.charge_task(size_of::<F>()));

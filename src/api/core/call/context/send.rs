@@ -77,7 +77,8 @@ impl Context {
 
     /// Sends a stream message as soon as there is send capacity. There is no time limit.
     pub(crate) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), TaskExit> {
-        let (caller, length) = (self.caller, message.encoded_len());
+        let caller = self.caller;
+        let length = message.encoded_len();
         let send = || {
             self.core.with_calls(|parts, net| {
                 if caller.is_open(net) && !caller.has_capacity(net) {

@@ -179,7 +179,8 @@ fn expect_long_log_in_parts(is_committed: bool, bytes_max: usize, responses_max:
         drain(&mut node);
     }
     node.take_messages();
-    let (mut has, mut responses) = (1, 0);
+    let mut has = 1;
+    let mut responses = 0;
     while has < node.last_index() {
         node.step(response(MessageType::MsgAppendResponse, has));
         drain(&mut node);

@@ -121,7 +121,8 @@ fn rule_45_update_whose_base_is_superseded_and_compacted_fails_its_compare() {
 
 #[test]
 fn bases_on_disk_are_read_together_and_again_in_a_replay_after_their_compaction() {
-    let (mut harness, mut value) = (with_stored_keys(40), Vec::new());
+    let mut harness = with_stored_keys(40);
+    let mut value = Vec::new();
     for key in 0..40 {
         let request;
         (request, value) = delta_proposal(100 + key, &format!("key{key}"), 2 + key as i64, &letters(key, LENGTH));
@@ -243,7 +244,8 @@ fn values_that_expand_into_the_window_give_the_same_events_as_plain_entries() {
     let [plain, expanded] = [false, true].map(|uses_deltas| {
         let mut boot = alone();
         boot.options.memory.window = 64 << 20;
-        let (mut harness, mut random) = (LogCoreHarness::new(boot), SeededRng::new(1));
+        let mut harness = LogCoreHarness::new(boot);
+        let mut random = SeededRng::new(1);
         harness.apply(grant_entry(7, 600));
         let mut values = BTreeMap::new();
         for token in 100..700 {

@@ -21,7 +21,8 @@ fn snap(name: &str) -> PathBuf {
 /// Exports the checkpoint `root` as an etcd database.
 fn export(leader: &mut LogCoreHarness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
-    let (mut export, mut cache) = (EtcdDbExporter::new(root, Default::default()), PageCache::new(1 << 20));
+    let mut export = EtcdDbExporter::new(root, Default::default());
+    let mut cache = PageCache::new(1 << 20);
     let mut bytes = Vec::new();
     loop {
         match export.step(&mut cache, 100) {
@@ -424,7 +425,8 @@ fn rule_9_rename_is_durable_before_the_wal_restarts() {
     cluster.stop(3);
     let mut disk = cluster.down.remove(&3).unwrap();
     import(&mut disk, &bytes);
-    let (from, to) = (snap(RECEIVED_FILE), snap(INSTALLING_FILE));
+    let from = snap(RECEIVED_FILE);
+    let to = snap(INSTALLING_FILE);
     disk.call(Operation::Rename { from, to }).unwrap();
     let mut recorded = RecordingDisk { disk, done: Vec::new() };
     crate::boot::installation::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();

@@ -74,8 +74,10 @@ pub struct SnapshotRequirements {
 impl SnapshotRequirements {
     /// Checks a source's description of its snapshot, before anything is written.
     pub fn check(&self, head: &PageStreamHead) -> Result<(), NativeReceiveError> {
-        let (index, index_min) = (head.index, self.index_min);
-        let (bytes, share) = (head.dictionary_bytes, self.compression.dictionary_bytes as u64);
+        let index = head.index;
+        let index_min = self.index_min;
+        let bytes = head.dictionary_bytes;
+        let share = self.compression.dictionary_bytes as u64;
         if index < index_min {
             Err(NativeReceiveError::TooOld { index, index_min })
         } else if head.format != FORMAT_PLAIN && !self.compression.is_enabled {
@@ -150,7 +152,8 @@ impl NativeReceiver {
             self.verifier = PageStreamVerifier::default();
         }
         // Pages of another stream must not be mistaken for this one's after a crash, nor keep their space.
-        let (file, offset) = (self.file, self.verifier.file_offset());
+        let file = self.file;
+        let offset = self.verifier.file_offset();
         disk.call(Operation::Truncate { file, length: offset })?;
         let length = head.bytes.saturating_sub(offset);
         match (length > 0).then(|| disk.call(Operation::Allocate { file, offset, length })) {
@@ -185,7 +188,8 @@ impl NativeReceiver {
     }
 
     fn write_pending<D: Disk>(&mut self, disk: &mut D) -> Result<(), NativeReceiveError> {
-        let (offset, filled) = (self.verifier.file_offset(), std::mem::take(&mut self.filled));
+        let offset = self.verifier.file_offset();
+        let filled = std::mem::take(&mut self.filled);
         let (pages, _) = self.pending[..filled].as_chunks::<PAGE_BYTES>();
         pages.iter().try_for_each(|page| self.verifier.push(page))?;
         let end = self.verifier.file_offset();
@@ -206,13 +210,15 @@ impl NativeReceiver {
         disk: &mut D,
         requirements: &SnapshotRequirements,
     ) -> Result<EntryIndexAndTerm, NativeReceiveError> {
-        let (directory, file) = (self.directory.clone(), self.file);
+        let directory = self.directory.clone();
+        let file = self.file;
         let sealed = self.seal(disk, requirements);
         let closed = disk.call(Operation::Close { file });
         let finished = sealed.and_then(|stream| {
             closed?;
             // Rename before the first sync: after a failed one the file may show pages that the disk lacks.
-            let (from, to) = (directory.join(PARTIAL_FILE), directory.join(RECEIVED_FILE));
+            let from = directory.join(PARTIAL_FILE);
+            let to = directory.join(RECEIVED_FILE);
             disk.call(Operation::Rename { from, to })?;
             open_received(disk, &directory, &stream)
         });
@@ -239,7 +245,8 @@ impl NativeReceiver {
             return invalid("its meta page is not the announced one");
         }
         let membership = replicated_membership(&fields.membership, requirements.member_id)?;
-        let (file, length) = (self.file, stream.file_bytes());
+        let file = self.file;
+        let length = stream.file_bytes();
         write(disk, file, 0, stream.meta_pages(membership))?;
         disk.call(Operation::Truncate { file, length })?;
         Ok(stream)

@@ -95,7 +95,8 @@ fn open_checked<D: Disk>(disk: &mut D) -> PageStore {
 
 #[test]
 fn rule_37_received_file_is_durable_fits_the_sources_size_and_has_no_owner() {
-    let (source, mut disk) = (source(MEMBERSHIP), FaultyDisk::new(1));
+    let source = source(MEMBERSHIP);
+    let mut disk = FaultyDisk::new(1);
     disk.set_capacity(Some(source.root().bytes_in_use()));
     assert_eq!(receive(&mut disk, &source, |_, _| {}).unwrap(), 0);
     disk.power_cut(1);
@@ -106,7 +107,8 @@ fn rule_37_received_file_is_durable_fits_the_sources_size_and_has_no_owner() {
 
 #[test]
 fn transfer_completes_after_a_crash_at_any_operation_and_resumes_after_a_kill() {
-    let (source, mut resumed) = (source(MEMBERSHIP), 0);
+    let source = source(MEMBERSHIP);
+    let mut resumed = 0;
     for (operations, is_power_cut) in (1..22).flat_map(|operations| [(operations, false), (operations, true)]) {
         let mut disk = FaultyDisk::new(operations);
         drop(receive(&mut disk.helper(operations), &source, |_, _| {}));
@@ -125,7 +127,8 @@ fn transfer_completes_after_a_crash_at_any_operation_and_resumes_after_a_kill() 
 
 #[test]
 fn file_whose_sync_has_failed_is_not_resumed() {
-    let (source, mut disk) = (source(MEMBERSHIP), FaultyDisk::new(1));
+    let source = source(MEMBERSHIP);
+    let mut disk = FaultyDisk::new(1);
     disk.add_fault(DiskFaultRule {
         operation: "sync",
         path: String::new(),
@@ -142,7 +145,8 @@ fn file_whose_sync_has_failed_is_not_resumed() {
 
 #[test]
 fn snapshot_that_does_not_fit_the_disk_fails_before_its_first_byte() {
-    let (source, mut disk) = (source(MEMBERSHIP), FaultyDisk::new(1));
+    let source = source(MEMBERSHIP);
+    let mut disk = FaultyDisk::new(1);
     disk.set_capacity(Some(source.root().bytes_in_use() / 2));
     let mut receiver = NativeReceiver::open(&mut disk, Path::new(DIRECTORY)).unwrap();
     let failed = receiver.begin(&mut disk, stream(&source, receiver.position()).0);

@@ -265,7 +265,8 @@ async fn stream(
     if request.method != "GET" {
         return finish(served, not_allowed("GET")).await;
     }
-    let (version, cluster) = (inner.local.version, format!("{:x}", inner.local.cluster_id));
+    let version = inner.local.version;
+    let cluster = format!("{:x}", inner.local.cluster_id);
     let (channel, peer) = match admit_stream(inner, request) {
         Ok(admitted) => admitted,
         Err(response) => {
@@ -357,7 +358,8 @@ fn admit_stream(
 
 /// Logs a stream request that is addressed to another member. Scripts match on etcd's message and fields.
 fn log_id_mismatch(inner: &TransportState, from: u64, to: &str) {
-    let (from, local) = (format!("{from:x}"), format!("{:x}", inner.local.member_id));
+    let from = format!("{from:x}");
+    let local = format!("{:x}", inner.local.member_id);
     if inner.warnings.admit(&from, format!("stream request for {to}")) {
         tracing::warn!(
             "local-member-id" = local,

@@ -170,7 +170,8 @@ fn check_read(
             );
         }
         _ => {
-            let (start, end) = (key(random.random_range(0..KEYS)), key(random.random_range(0..KEYS)));
+            let start = key(random.random_range(0..KEYS));
+            let end = key(random.random_range(0..KEYS));
             let mut expected: BTreeMap<Vec<u8>, KeyVersionMetadata> = BTreeMap::new();
             for number in 0..KEYS {
                 let key = key(number);
@@ -195,10 +196,13 @@ fn stress(seed: u64, mains: usize) {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for reader in 0..READERS {
-            let (plan, done, index) = (&plan, &done, Arc::clone(writer.index()));
+            let plan = &plan;
+            let done = &done;
+            let index = Arc::clone(writer.index());
             scope.spawn(move || {
                 let mut random = ChaCha8Rng::seed_from_u64(seed + 1 + reader as u64);
-                let (mut seen, mut reads) = (0, 0);
+                let mut seen = 0;
+                let mut reads = 0;
                 while !done.load(Ordering::Acquire) || reads < 10 {
                     check_read(plan, &index, &mut random, &mut seen);
                     reads += 1;
@@ -278,7 +282,8 @@ fn slices_in_new_pins_show_one_revision() {
     }
     writer.publish(2);
     let mut next = Some(Vec::new());
-    let (mut seen, mut main) = (Vec::new(), 2);
+    let mut seen = Vec::new();
+    let mut main = 2;
     while let Some(start) = next {
         let pinned = writer.index().pin();
         next = pinned.range(&start, RangeEnd::Unbounded, 2, |key, meta| {
@@ -292,7 +297,8 @@ fn slices_in_new_pins_show_one_revision() {
         drop(pinned);
         main += 1;
         for (sub, number) in (0..3000).step_by(7).enumerate() {
-            let (key, revision) = (key(number), Revision::new(main, sub as u32));
+            let key = key(number);
+            let revision = Revision::new(main, sub as u32);
             match main % 3 {
                 0 => drop(writer.delete(&key, revision)),
                 _ => drop(writer.put(&key, revision, 0, 0)),

@@ -164,8 +164,9 @@ fn walk(pair: &mut IndexAndModel, steps: &[IndexTestAction]) {
             IndexTestAction::Restart => pair.restart(),
             IndexTestAction::Pin => {
                 pair.publish();
-                let (index, model, pruned_main) =
-                    (Arc::clone(pair.writer.index()), pair.model.clone(), pair.pruned_main);
+                let index = Arc::clone(pair.writer.index());
+                let model = pair.model.clone();
+                let pruned_main = pair.pruned_main;
                 let pinned = index.pin();
                 walk(pair, &steps[number + 1..]);
                 (pruned_main..=*pinned.view()).for_each(|at_main| same_at(&pinned, &model, at_main, &bounds()[..3]));

@@ -104,7 +104,8 @@ fn restore_rejects_corrupt_records() {
         Some("store is corrupt: the key-value at Revision")
     );
     let result = restore(&mut tree, at(6, 0), &record(3, 4), false);
-    let (found, expected) = ((3, 4), (3, 3));
+    let found = (3, 4);
+    let expected = (3, 3);
     assert_eq!(
         result,
         Err(RestoreError::VersionMismatch {
@@ -115,7 +116,8 @@ fn restore_rejects_corrupt_records() {
     );
     restore(&mut tree, at(6, 0), &record(0, 0), true).unwrap();
     let result = restore(&mut tree, at(7, 0), &record(3, 3), false);
-    let (found, expected) = ((3, 3), (7, 1));
+    let found = (3, 3);
+    let expected = (7, 1);
     assert_eq!(
         result,
         Err(RestoreError::VersionMismatch {
@@ -128,7 +130,8 @@ fn restore_rejects_corrupt_records() {
     let mut batch = IndexRebuildBatch::default();
     batch.push(at(9, 1), &record(9, 1), false).unwrap();
     let result = batch.push(at(9, 1), &record(9, 2), false);
-    let (revision, last) = (at(9, 1), at(9, 1));
+    let revision = at(9, 1);
+    let last = at(9, 1);
     assert_eq!(result, Err(RestoreError::OutOfOrder { revision, last }));
     assert_eq!(tree.get(b"k", NEWEST).unwrap().create_revision, 7);
     assert_eq!(tree.get(b"k", 5).unwrap().version, 2);
@@ -151,7 +154,8 @@ fn enormous_keys_work() {
         assert_eq!(tree.get(&record.key, NEWEST), model.get(&record.key, NEWEST));
     }
     let keys = model.keys();
-    let (start, end) = (&keys[2], RangeEnd::Before(&keys[40]));
+    let start = &keys[2];
+    let end = RangeEnd::Before(&keys[40]);
     assert_eq!(tree.count(start, end, NEWEST), (38, None));
 }
 

@@ -85,10 +85,8 @@ impl IndexEntryCache {
         let chunks_within = |bytes: usize| 1 << (bytes.min(INDEX_CACHE_BYTES_MAX) / CHUNK_BYTES).max(1).ilog2();
         let wanted = keys.div_ceil(KEYS_PER_BUCKET * CHUNK_BUCKETS).next_power_of_two();
         // Hysteresis, since a resize empties the table: grow within half of the limit, shrink at a quarter of the keys.
-        let (least, most) = (
-            wanted.min(chunks_within(bytes_max / 2)),
-            (4 * wanted).min(chunks_within(bytes_max)),
-        );
+        let least = wanted.min(chunks_within(bytes_max / 2));
+        let most = (4 * wanted).min(chunks_within(bytes_max));
         if !(least..=most).contains(&self.chunks.len()) {
             (self.chunks, self.bytes) = (vec![None; least], 0);
         }

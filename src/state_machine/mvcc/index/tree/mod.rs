@@ -204,13 +204,15 @@ impl KeyIndexTree {
     /// Looks up a batch of keys that are about to be written and caches their entries. The batch limit is that of
     /// [`super::PinnedIndex::get_all`].
     pub(super) fn prefetch(&mut self, keys: &[&[u8]]) {
-        let (mut hashes, cache) = ([KeyHash::default(); PREFETCH_BATCH], &self.entry_cache);
+        let mut hashes = [KeyHash::default(); PREFETCH_BATCH];
+        let cache = &self.entry_cache;
         let hashes = &mut hashes[..keys.len()];
         (hashes.iter_mut().zip(keys)).for_each(|(hash, key)| *hash = KeyHash::of(key));
         cache.prefetch_buckets(hashes.iter().copied());
         let candidates = hashes.iter().filter_map(|hash| cache.candidates(*hash).next());
         prefetch_all(candidates.map(Entry::address), ALLOCATION_LINES);
-        let (mut missed, mut misses) = ([&[][..]; PREFETCH_BATCH], 0);
+        let mut missed = [&[][..]; PREFETCH_BATCH];
+        let mut misses = 0;
         let lists = hashes.iter().zip(keys).filter_map(|(hash, key)| {
             let Some(entry) = cache.get(*hash, key) else {
                 missed[misses] = key;
@@ -748,7 +750,8 @@ impl KeyIndexTree {
 
     /// The shortest key that is above every key of `left` and not above any of `right`.
     fn alloc_separator(&mut self, left: &LeafTreeNode, right: &LeafTreeNode) -> Entry {
-        let (last, first) = (left.keys.key(left.keys.len() - 1), right.keys.key(0));
+        let last = left.keys.key(left.keys.len() - 1);
+        let first = right.keys.key(0);
         let separator = Entry::separator(&first[..common_prefix(last, first) + 1]);
         self.account_entry(separator);
         separator

@@ -33,7 +33,8 @@ impl KeyIndexTree {
             return Ok(());
         };
         if first <= self.last {
-            let (revision, last) = (first, self.last);
+            let revision = first;
+            let last = self.last;
             return Err(RestoreError::OutOfOrder { revision, last });
         }
         let mut loader = IndexBatchLoader {

@@ -173,7 +173,8 @@ struct BatchedEvent {
 impl BatchedEvent {
     /// Appends the encoding without `prev_kv` to `out`.
     fn encode_plain(&mut self, body: &EventKeyValue<'_>, out: &mut BytesMut) {
-        let (start, length) = (out.len(), body.encoded_length());
+        let start = out.len();
+        let length = body.encoded_length();
         put_event_head(out, self.tombstone, length, None);
         match body {
             EventKeyValue::Encoded(bytes) => out.extend_from_slice(bytes),
@@ -614,7 +615,8 @@ impl WatchEventBatch {
             kv: 0..0,
             with_previous: 0..0,
         };
-        let (length, matches) = (change.body.encoded_length(), &self.matches[matched..]);
+        let length = change.body.encoded_length();
+        let matches = &self.matches[matched..];
         if matches.iter().any(|found| found.with_previous) && !change.is_creation() {
             self.pending.push((self.events.len() as u32, change.previous));
             self.expected_bytes += 2 * length;

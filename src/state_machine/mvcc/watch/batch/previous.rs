@@ -16,7 +16,8 @@ fn prefetch(
     view: &View,
     history: &mut impl EventHistorySources,
 ) -> PrefetchedLeafHints {
-    let (mut ids, mut count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
+    let mut ids = [RecordId::ZERO; PREFETCH_BATCH];
+    let mut count = 0;
     for (_, location) in pending.iter().take(PREFETCH_BATCH) {
         if let PrevKvLocation::At(revision) = location
             && revision.main < view.window.first_main()
@@ -58,7 +59,8 @@ impl WatchEventBatch {
         let is_thrashing = self.retries.attempt((self.next, self.pending.len()));
         let bounds = self.bounds.reduced_if(is_thrashing);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
-        let (mut leaves, total) = (PrefetchedLeafHints::default(), pending.len());
+        let mut leaves = PrefetchedLeafHints::default();
+        let total = pending.len();
         while self.buffered_bytes() - self.dead_bytes <= self.bounds.oversized_bytes {
             if (total - pending.len()).is_multiple_of(PREFETCH_BATCH) {
                 leaves = prefetch(pending.as_slice(), view, history);
@@ -156,7 +158,8 @@ impl WatchEventBatch {
 
     /// Appends the event's encoding with a `prev_kv` of `length` bytes, which `write` appends.
     fn add_previous(&mut self, event: usize, view: &View, length: usize, write: impl FnOnce(&mut BytesMut)) {
-        let (event, start) = (&mut self.events[event], self.bytes.len());
+        let event = &mut self.events[event];
+        let start = self.bytes.len();
         if event.deferred_bytes > 0 {
             self.deferred_bytes -= std::mem::take(&mut event.deferred_bytes);
             let kv = event.deferred_kv(view);

@@ -35,7 +35,8 @@ impl WatchEventBatch {
                 let start = self.parts.len();
                 self.parts
                     .extend(of_watch.iter().map(|found| events[found.event as usize].part(found)));
-                let (first, last) = (main(&of_watch[0]), main(&of_watch[of_watch.len() - 1]));
+                let first = main(&of_watch[0]);
+                let last = main(&of_watch[of_watch.len() - 1]);
                 self.sends.push(PlannedWatchResponse {
                     watch: of_watch[0].watch,
                     first,

@@ -43,7 +43,8 @@ impl WatchHub {
                 WatchedKeyRange::Key(key) => (key, b""),
                 WatchedKeyRange::Range(start, end) => (start, end.as_deref().unwrap_or(b"\0")),
             };
-            let (stream, suspended_at) = (watch.stream, watch.suspended_at);
+            let stream = watch.stream;
+            let suspended_at = watch.suspended_at;
             match check(WatchAccess {
                 stream,
                 key,

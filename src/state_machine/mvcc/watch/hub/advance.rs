@@ -165,7 +165,8 @@ impl WatchHub {
                 .take()
                 .or_else(|| self.next_to_catch_up(&mut work, context));
             let Some((group, mut batch)) = current else { return };
-            let (work_before, bytes_before) = (work, self.groups[group].batch_bytes);
+            let work_before = work;
+            let bytes_before = self.groups[group].batch_bytes;
             let progress = if self.groups[group].set.members().is_empty() {
                 EventBatchProgress::Done
             } else {
@@ -504,7 +505,8 @@ impl WatchHub {
         events: &[Range<usize>],
         context: &mut EventDeliveryContext<'_, H, S>,
     ) {
-        let (bytes, view) = (batch.bytes(), context.view);
+        let bytes = batch.bytes();
+        let view = context.view;
         let length = |head: WatchResponsePrefix<'_>, events: &[Range<usize>]| {
             let mut encoded = Vec::new();
             self.full_head(head, view).encode(&mut encoded);

@@ -41,7 +41,8 @@ fn hinted_prefix(watch: &Watch) -> Option<u32> {
     let WatchedKeyRange::Range(start, Some(end)) = &watch.span else {
         return None;
     };
-    let ((last, head), (end_last, end_head)) = (start.split_last()?, end.split_last()?);
+    let (last, head) = start.split_last()?;
+    let (end_last, end_head) = end.split_last()?;
     let is_prefix = head == end_head && last.checked_add(1) == Some(*end_last);
     (is_prefix && watch.options.progress_notify).then(|| prefix_hash(start))
 }

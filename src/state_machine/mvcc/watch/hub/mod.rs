@@ -533,7 +533,9 @@ impl WatchHub {
     ) {
         self.leave(number);
         let watch = &self.watches[number as usize];
-        let (stream, watch_id, start) = (watch.stream, watch.id, watch.start);
+        let stream = watch.stream;
+        let watch_id = watch.id;
+        let start = watch.start;
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.future.remove(&(start, number));
         }

@@ -228,7 +228,8 @@ impl WatchHub {
                     revision: deferred.revision,
                     ..WatchResponsePrefix::default()
                 };
-                let (head, events) = (self.full_head(head, context.view), (outbox.main, deferred.subs.clone()));
+                let head = self.full_head(head, context.view);
+                let events = (outbox.main, deferred.subs.clone());
                 LargeRevisionStreamer::new(
                     watch,
                     head,

@@ -71,7 +71,8 @@ impl ClientWatch {
             fields(record).encode(&mut bytes);
             mvccpb::KeyValue::decode(&bytes[..]).unwrap()
         };
-        let (kv, tombstone) = (event.kv.clone().unwrap_or_default(), event.r#type == 1);
+        let kv = event.kv.clone().unwrap_or_default();
+        let tombstone = event.r#type == 1;
         if kv != encoded(record) || tombstone != record.tombstone {
             return Err(format!("{event:?} where {record:?} was expected"));
         }

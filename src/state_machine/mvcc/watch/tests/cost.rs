@@ -257,7 +257,8 @@ fn flows_share_the_catch_up_equally() {
     for _ in 0..EVENTS {
         world.write(&[put("k", &value)]);
     }
-    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
+    let mut hub = WatchHub::new(CONFIG, world.revision);
+    let mut sink = MockWatchStreams::default();
     for stream in 0..=100 {
         hub.open(stream, now());
         let flow = ringd_flow::Flow {
@@ -286,7 +287,8 @@ fn flows_share_the_catch_up_equally() {
 fn watch_syncs_when_its_last_message_fills_the_slice() {
     let mut world = TestStore::new();
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
-    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
+    let mut hub = WatchHub::new(CONFIG, world.revision);
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
     assert!(!world.step(&mut hub, &mut sink, now()));
@@ -298,7 +300,8 @@ fn watches_sync_while_their_key_is_written() {
     let mut world = TestStore::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
     world.write(&[put("k", &value)]);
-    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
+    let mut hub = WatchHub::new(CONFIG, world.revision);
+    let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     for _ in 0..40 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);

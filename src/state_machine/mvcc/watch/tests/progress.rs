@@ -158,7 +158,8 @@ fn manual_progress_does_not_go_behind_an_event() {
 
 /// Checks that a progress response follows all events up to it, and is not below any revision reported before.
 fn check_responses(sent: &[WatchResponse]) {
-    let (mut progress_floor, mut newest) = (0, 0);
+    let mut progress_floor = 0;
+    let mut newest = 0;
     for one in sent {
         match (one.watch_id, &mains(one)[..]) {
             (-1, _) => {

@@ -297,7 +297,8 @@ impl RandomWatchTest {
         if watch.seen == 0 {
             return;
         }
-        let (spec, from) = (watch.spec.clone(), watch.seen + 1);
+        let spec = watch.spec.clone();
+        let from = watch.seen + 1;
         self.hub.cancel(stream, id, &self.world.view(), &mut self.sink);
         self.create(stream, &spec.key, &spec.range_end, from, spec.options);
     }

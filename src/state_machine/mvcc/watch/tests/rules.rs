@@ -334,7 +334,8 @@ fn corrupt_page_cancels_the_watches_that_need_it() {
     setup.create(key("a"));
     setup.world.write(&[put("a", "4")]);
     let view = setup.world.view();
-    let (mut corrupt, mut failures) = (Vec::new(), Vec::new());
+    let mut corrupt = Vec::new();
+    let mut failures = Vec::new();
     for _ in 0..9 {
         let mut reader = TestHistoryReader {
             cache: &mut setup.world.cache,

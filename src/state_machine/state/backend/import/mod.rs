@@ -413,7 +413,8 @@ impl PageFileBuilder {
         };
         // etcdutl counts from the last record, or from 0, and the members that it restores must get the same revision.
         // The last record can be far below the compact revision, though, and then etcdutl bumps nothing.
-        let (last, compact_revision) = (self.metadata.decoder.last.main, self.fields().compact_revision);
+        let last = self.metadata.decoder.last.main;
+        let compact_revision = self.fields().compact_revision;
         let mut revision = last.saturating_add(bump);
         if revision <= compact_revision {
             revision = compact_revision.saturating_add(bump);

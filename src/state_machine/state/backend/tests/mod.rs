@@ -144,7 +144,8 @@ fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
     let (file, _) = disk.open(Path::new(path), OpenMode::CreateNew).unwrap();
     let mut buffer = AlignedBuffer::zeroed(bytes.len());
     buffer[..bytes.len()].copy_from_slice(bytes);
-    let (offset, durable) = (0, true);
+    let offset = 0;
+    let durable = true;
     let write = Operation::Write {
         file,
         offset,

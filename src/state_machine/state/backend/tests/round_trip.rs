@@ -196,7 +196,8 @@ fn records() -> impl Strategy<Value = Vec<KeyVersionToStore>> {
         prop_oneof![Just(0i64), any::<i64>()],
     );
     vec(record, 0..150).prop_map(|steps| {
-        let (mut main, mut sub) = (2, 0);
+        let mut main = 2;
+        let mut sub = 0;
         let make = |(main_step, sub_step, is_tombstone, key_length, value_length, lease): (
             i64,
             u32,

@@ -26,7 +26,8 @@ impl DistantCluster {
 
     /// Begins a write in each of `steps` steps. Returns the most steps that one took.
     fn write_continuously(&mut self, id: u64, steps: u32) -> u32 {
-        let (mut pending, mut most) = (VecDeque::new(), 0);
+        let mut pending = VecDeque::new();
+        let mut most = 0;
         self.sent.clear();
         for step in 0..steps + 2 * self.round_trip + 4 * SPACING {
             if step < steps {
