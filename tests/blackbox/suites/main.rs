@@ -52,7 +52,7 @@ fn benchmarks_complete_in_their_smallest_form() {
     for command in [
         format!("release --only pods --only everyday --only store --only put --only single --output '{output}/r'"),
         format!(r#"builds "$RINGD_BINARY" --no-etcd --only paced --only heartbeats --output '{output}/b'"#),
-        format!("largest-cluster --minutes 0.02 --output '{output}/l'"),
+        format!("largest-cluster --nodes 50 --minutes 0.02 --output '{output}/l'"),
         "large-store".to_string(),
         r#"inspect --ringctl "$RINGCTL_BINARY" --keys 400 --large-keys 400"#.to_string(),
     ] {
