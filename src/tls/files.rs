@@ -167,12 +167,6 @@ impl LoadedTlsFile {
     fn blocks(&self) -> Vec<(String, Result<Vec<u8>, TlsError>)> {
         let pem = Pem::parse(&self.bytes);
         let path = self.path.display();
-        // A block that was appended in another encoding is not found, as in etcd, and it could be a CRL.
-        if pem.blocks.iter().any(|(label, _)| !label.is_empty())
-            && let Err(cause) = input::text(&self.bytes)
-        {
-            tracing::warn!(%path, %cause, "failed to decode a part of a PEM file; ignoring that part");
-        }
         if pem.has_skipped_block {
             tracing::warn!(%path, "ignoring a PEM block that does not begin on a line of its own");
         }

@@ -7,6 +7,8 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 const BEGIN: &str = "-----BEGIN ";
 /// The first byte of every certificate, key and CRL in DER.
 const DER_SEQUENCE: u8 = 0x30;
+/// The smallest block leaves more unreadable bytes in a row than this, and a name in another script leaves fewer.
+const UNREADABLE_BYTES_MIN: usize = 96;
 
 /// A base64 decoder that accepts whatever the decoder of Go or of rustls accepts.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -19,6 +21,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// Why a block of a PEM file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
+    #[error("a part of the file is not text, or is in another encoding; save the file as UTF-8")]
+    Unreadable,
     #[error("invalid PEM: -----END {label}----- is missing")]
     MissingEnd { label: String },
     #[error("invalid PEM: {0}")]
@@ -59,6 +63,9 @@ impl Pem {
         }
         if pem.blocks.is_empty() && bytes.first() == Some(&DER_SEQUENCE) {
             pem.blocks.push((String::new(), Ok(bytes.to_vec())));
+        } else if !pem.blocks.is_empty() && key_lines(bytes).iter().any(|line| is_unreadable(line)) {
+            // That part could be a CRL, without which a revoked certificate would be accepted.
+            pem.blocks.push((String::new(), Err(PemError::Unreadable)));
         }
         pem
     }
@@ -67,7 +74,8 @@ impl Pem {
     pub fn into_text(self) -> Result<String, PemError> {
         let mut text = String::new();
         for (label, content) in self.blocks {
-            if content.is_err() && !label.contains("CERTIFICATE") && !label.contains("KEY") {
+            let is_needed = label.is_empty() || label.contains("CERTIFICATE") || label.contains("KEY");
+            if content.is_err() && !is_needed {
                 continue;
             }
             let lines: String = content?.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
@@ -75,6 +83,13 @@ impl Pem {
         }
         Ok(text)
     }
+}
+
+/// Whether a line that is no comment has a stretch that is neither ASCII text nor padding.
+fn is_unreadable(line: &str) -> bool {
+    let is_text = |pair: &[u8]| pair.is_ascii() && (pair[0] == 0) == (pair[1] == 0);
+    let mut stretches = line.as_bytes().windows(UNREADABLE_BYTES_MIN);
+    !line.starts_with('#') && stretches.any(|stretch| !stretch.windows(2).any(is_text))
 }
 
 /// A label ends with its line at the latest, so that no message shows a key as part of it.

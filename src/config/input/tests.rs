@@ -272,11 +272,13 @@ proptest! {
     #[test]
     fn concatenated_pem_files_lose_no_block(files in vec(("[A-Za-z0-9+/]{64}", 0..7u8), 1..4)) {
         let block = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-        // The first byte order mark holds for the whole file, so UTF-16 mixes with nothing else.
-        let (_, first) = files[0];
-        let is_utf16 = |way| matches!(way, 4 | 5);
-        let fitting = |way| if is_utf16(first) || is_utf16(way) { first } else { way };
-        let bytes = Vec::from_iter(files.iter().flat_map(|(body, way)| saved(&block(body), fitting(*way))));
-        prop_assert_eq!(pem(&bytes), Ok(String::from_iter(files.iter().map(|(body, _)| block(body)))));
+        let bytes = Vec::from_iter(files.iter().flat_map(|(body, way)| saved(&block(body), *way)));
+        // The first byte order mark holds for the whole file, so a mixture with UTF-16 is refused.
+        let encoding = |way: u8| Some(way).filter(|way| matches!(way, 4 | 5));
+        if files.iter().all(|(_, way)| encoding(*way) == encoding(files[0].1)) {
+            prop_assert_eq!(pem(&bytes), Ok(String::from_iter(files.iter().map(|(body, _)| block(body)))));
+        } else {
+            prop_assert_eq!(pem(&bytes), Err(PemError::Unreadable));
+        }
     }
 }
