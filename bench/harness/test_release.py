@@ -1,6 +1,5 @@
 """Tests of `scripts/bench release`: the choice of sizes on model servers, the runner, and what is published."""
 
-import json
 import re
 import unittest
 from collections.abc import Callable
