@@ -85,8 +85,10 @@ def train_control_plane(runner: Runner) -> None:
     say("counting: a control plane")
     seconds = runner.settings.seconds
     with runner.cluster(OURS, tls=True) as cluster:
-        flags = ("--nodes", runner.settings.pods(plan.PODS), "--endpoints", endpoints(cluster.members), "--relist")
-        cluster.load("control-plane", *flags, "--warm-up", 0, "--seconds", seconds, "--compact-interval", seconds / 2)
+        flags = ("--nodes", runner.settings.pods(plan.PODS), "--endpoints", endpoints(cluster.members), "--warm-up", 0)
+        cluster.load("control-plane", *flags, "--seconds", seconds, "--compact-interval", seconds / 2)
+        # Such frequent compactions could overtake the lists again and again, and the load would never end.
+        cluster.load("control-plane", *flags, "--seconds", seconds, "--compact-interval", 0, "--relist")
         cluster.stop()
 
 
