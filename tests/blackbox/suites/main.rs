@@ -50,11 +50,11 @@ fn benchmarks_complete_in_their_smallest_form() {
     let output = tempfile::tempdir().expect("a directory");
     let output = output.path().display();
     for command in [
-        format!("release --only pods --only everyday --only store --only put --only single --output '{output}/r'"),
-        format!(r#"builds "$RINGD_BINARY" --no-etcd --only paced --only heartbeats --output '{output}/b'"#),
+        format!("release --only pods --only store --only single --output '{output}/r'"),
+        format!(r#"builds "$RINGD_BINARY" --no-etcd --only lone-single --output '{output}/b'"#),
         format!("largest-cluster --nodes 50 --minutes 0.02 --output '{output}/l'"),
         "large-store".to_string(),
-        r#"inspect --ringctl "$RINGCTL_BINARY" --keys 400 --large-keys 400"#.to_string(),
+        r#"inspect --ringctl "$RINGCTL_BINARY" --no-etcd --keys 400 --large-keys 400"#.to_string(),
     ] {
         run(&format!(
             r#"scripts/bench {command} --quick --ringd "$RINGD_BINARY" --loader "$LOADER""#
