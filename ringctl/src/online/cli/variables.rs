@@ -113,7 +113,7 @@ mod tests {
         endpoints=a user=u | user=v password=p |
         endpoints=a cert=c key=k | cert=d key=l cacert=e | cacert=e
         endpoints=a command-timeout=1s | command-timeout=2s |
-        endpoints=a key=/key | cert=d key=l | cert=d key=l
+        endpoints=a key=k | cert=d key=l | cert=d
         expect-cluster=1 | endpoints=b user=u:p expect-cluster=2 | endpoints=b user=u:p";
 
     fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {

@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn numbers_and_lists_out_of_range_are_refused() {
-        for offer in [r#"{"sources":[]}"#, r#"{"sources":[{"id":2,"urls":[]}]}"#] {
-            let refused = Offer::decode(offer.as_bytes());
-            assert!(matches!(refused, Err(InvalidNativeMessage::Range)), "{offer}");
-        }
+        let refused = Offer::decode(br#"{"sources":[]}"#);
+        assert!(matches!(refused, Err(InvalidNativeMessage::Json(_))));
+        let refused = Offer::decode(br#"{"sources":[{"id":2,"urls":[]}]}"#);
+        assert!(matches!(refused, Err(InvalidNativeMessage::Range)));
         let head = |index: u64, bytes: u64| {
             let rest = r#""format":2,"dictionary_bytes":0,"from":{"pages":1,"digest":0}"#;
             PageStreamHead::decode(format!(r#"{{"index":{index},"bytes":{bytes},{rest}}}"#).as_bytes())
