@@ -54,7 +54,7 @@ pub(super) fn trusted_cas(files: &[LoadedTlsFile]) -> Result<TrustedCas, TlsErro
 /// The serial numbers of revoked certificates. As in etcd, the issuer is ignored.
 #[derive(Debug, Default)]
 pub struct RevokedSerialNumbers {
-    serials: HashSet<Vec<u8>>,
+    pub(super) serials: HashSet<Vec<u8>>,
 }
 
 impl RevokedSerialNumbers {
@@ -74,11 +74,17 @@ pub(super) fn revocations(files: &[LoadedTlsFile]) -> Result<RevokedSerialNumber
     let file = &files[0];
     let mut serials = HashSet::new();
     for der in file.revocation_lists()? {
-        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| file.error(error))?;
-        serials.extend(
-            list.iter_revoked_certificates()
-                .map(|revoked| plain_serial(revoked.raw_serial()).to_vec()),
-        );
+        // Files in DER can be concatenated too, and a list that is skipped would admit what it revokes.
+        let mut rest = &der[..];
+        loop {
+            let (after, list) = CertificateRevocationList::from_der(rest).map_err(|error| file.error(error))?;
+            let revoked = list.iter_revoked_certificates();
+            serials.extend(revoked.map(|revoked| plain_serial(revoked.raw_serial()).to_vec()));
+            rest = after.trim_ascii_start();
+            if rest.iter().all(|byte| *byte == 0) {
+                break;
+            }
+        }
     }
     Ok(RevokedSerialNumbers { serials })
 }

@@ -48,6 +48,10 @@ impl<'a> TestCa<'a> {
     }
 
     fn revoke(&self, serial: u64) {
+        self.write("crl", &self.revocation_list(serial).pem().unwrap());
+    }
+
+    fn revocation_list(&self, serial: u64) -> rcgen::CertificateRevocationList {
         let now = SystemTime::now();
         let revoked = RevokedCertParams {
             serial_number: SerialNumber::from(serial),
@@ -63,7 +67,7 @@ impl<'a> TestCa<'a> {
             revoked_certs: vec![revoked],
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        self.write("crl", &list.signed_by(&self.issuer).unwrap().pem().unwrap());
+        list.signed_by(&self.issuer).unwrap()
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -182,6 +186,29 @@ fn revoked_client_is_rejected_and_cannot_resume() {
         assert_eq!(refused, rustls::CertificateError::Revoked.into());
     }
     assert_eq!(connect(&other, &server), Ok(false));
+}
+
+#[test]
+fn concatenated_revocation_lists_all_apply_or_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new(directory.path(), "authority");
+    let [one, two] = [1, 2].map(|serial| ca.revocation_list(serial));
+    let [pem_one, pem_two] = [&one, &two].map(|list| list.pem().unwrap());
+    let load = |parts: [&[u8]; 2]| {
+        let path = directory.path().join("crl");
+        fs::write(&path, parts.concat()).unwrap();
+        let mut file =
+            crate::files::LoadedTlsFile::new(&ringd_config::security::FilePathWithFlag { flag: "crl", path });
+        file.refresh().unwrap();
+        let loaded = crate::material::revocations(&[file]);
+        loaded.map(|revoked| revoked.serials.len()).ok()
+    };
+    assert_eq!(load([one.der(), two.der()]), Some(2));
+    assert_eq!(load([&one.der()[..], b"\r\n"]), Some(1));
+    assert_eq!(load([&one.der()[..], &two.der()[..50]]), None);
+    assert_eq!(load([&one.der()[..], pem_two.as_bytes()]), None);
+    assert_eq!(load([pem_one.as_bytes(), two.der()]), None);
+    assert_eq!(load([pem_one.trim_end().as_bytes(), two.der()]), None);
 }
 
 /// The server's side of this case is tested in `tests/blackbox/member/tls_handshakes.rs`.

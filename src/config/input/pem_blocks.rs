@@ -7,6 +7,8 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 const BEGIN: &str = "-----BEGIN ";
 /// The first byte of every certificate, key and CRL in DER.
 const DER_SEQUENCE: u8 = 0x30;
+/// That byte and the first one of the length, which is not UTF-8.
+const DER_AS_TEXT: &str = "0\u{fffd}";
 /// The smallest block leaves more unreadable bytes in a row than this, and a name in another script leaves fewer.
 const UNREADABLE_BYTES_MIN: usize = 96;
 
@@ -85,8 +87,11 @@ impl Pem {
     }
 }
 
-/// Whether a line that is no comment has a stretch that is neither ASCII text nor padding.
+/// Whether a line that is no comment starts a file in DER, or has a stretch that is neither ASCII text nor padding.
 fn is_unreadable(line: &str) -> bool {
+    if line.rsplit("-----").any(|part| part.starts_with(DER_AS_TEXT)) {
+        return true;
+    }
     let is_text = |pair: &[u8]| pair.is_ascii() && (pair[0] == 0) == (pair[1] == 0);
     let mut stretches = line.as_bytes().windows(UNREADABLE_BYTES_MIN);
     !line.starts_with('#') && stretches.any(|stretch| !stretch.windows(2).any(is_text))
