@@ -121,14 +121,20 @@ impl Discovery {
         let tls = TlsSettings::for_discovery(raw)?;
         let has_tls_flags = tls.key_pair.is_some() || tls.trusted_ca.is_some() || tls.insecure_skip_verify;
         let is_plain = super::boolean(raw, "discovery-insecure-transport")? && !has_tls_flags;
+        let endpoints = endpoints.iter().map(|endpoint| url(endpoint, is_plain));
+        let endpoints = endpoints.collect::<Result<Vec<Url>, _>>()?;
+        let user = user(raw.get("discovery-user"), raw.get("discovery-password"));
+        if !is_plain && user.is_some() && !endpoints.iter().all(Url::uses_tls) {
+            return invalid(
+                "--discovery-endpoints has an http:// URL, which would send the password in plain text although the \
+                 other --discovery flags ask for TLS; use https://",
+            );
+        }
         Ok(Some(Discovery::DiscoveryService(Box::new(DiscoveryService {
-            endpoints: endpoints
-                .iter()
-                .map(|endpoint| url(endpoint, is_plain))
-                .collect::<Result<_, _>>()?,
+            endpoints,
             tls,
             token: token.to_string(),
-            user: user(raw.get("discovery-user"), raw.get("discovery-password")),
+            user,
             dial_timeout: super::duration(raw, "discovery-dial-timeout")?,
             request_timeout: super::duration(raw, "discovery-request-timeout")?,
         }))))
@@ -306,6 +312,26 @@ pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
 mod tests {
     use super::*;
     use crate::parse::{CommandLineAction, read};
+
+    #[test]
+    fn discovery_sends_no_password_in_plain_text_if_tls_is_requested() {
+        let discovery = |flag: &str| {
+            let flags = [
+                "--discovery-endpoints=http://a:1",
+                "--discovery-token=t",
+                "--discovery-user=u:p",
+                flag,
+            ];
+            let Ok(CommandLineAction::Start(raw)) = read(flags, []) else {
+                panic!("{flag}");
+            };
+            Discovery::from_raw(&raw, false)
+        };
+        assert!(discovery("--name=a").is_ok());
+        for flag in ["--discovery-cacert=ca", "--discovery-insecure-transport=false"] {
+            assert!(discovery(flag).unwrap_err().to_string().contains("plain text"));
+        }
+    }
 
     #[test]
     fn discovery_endpoints_parse_like_the_etcd_client() {
