@@ -113,7 +113,10 @@ fn key_flag_names_only_the_private_key_of_a_certificate() {
     assert_fails(attempt(&format!("--key {key} --key /a"), &[]), &["more than once"]);
     let line = "revert --to-revision 1 --yes --key /a";
     assert_fails(run(&server, line), &["--exact-key"]);
-    assert_fails(run(&server, &format!("{line} --prefix /ab")), &["--cert"]);
+    assert_fails(
+        run(&server, &format!("{line} --prefix /ab")),
+        &["KeyFile and CertFile must both be present"],
+    );
     assert_eq!(contents(&server), ["/a=1", "/ab=1"]);
 }
 
