@@ -78,6 +78,8 @@ macro_rules! methods {
             StandbyChange = "ringdpb.Admin" "StandbyChange" root unary standby::change;
             StandbyAppend = "ringdpb.Admin" "StandbyAppend" root unary standby::append;
             AccountsExport = "ringdpb.Admin" "AccountsExport" root unary standby::export_accounts;
+            MetadataChanges = "ringdpb.Admin" "MetadataChanges" root unary metadata::changes;
+            MetadataExport = "ringdpb.Admin" "MetadataExport" root unary metadata::export;
         }
     };
 }
@@ -191,6 +193,7 @@ impl Method {
             AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList => Operation::Administer,
             Usage | Load | Settings | QuotaSet | QuotaDelete | QuotaList => Operation::Administer,
             StandbyStatus | StandbyChange | StandbyAppend | AccountsExport => Operation::Administer,
+            MetadataChanges | MetadataExport => Operation::Administer,
         }
     }
 

@@ -134,6 +134,7 @@ untranslated! {
     admin::QuotaListRequest admin::QuotaListResponse admin::StandbyStatusRequest admin::StandbyStatusResponse
     admin::StandbyChangeRequest admin::StandbyChangeResponse admin::StandbyAppendRequest admin::StandbyAppendResponse
     admin::AccountsExportRequest admin::AccountsExportResponse
+    admin::MetadataChangesRequest admin::MetadataExportRequest admin::MetadataChangesResponse
 }
 
 untranslated! {

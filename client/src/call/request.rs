@@ -98,6 +98,8 @@ requests! {
         // Retried like a read, because a repeated batch has no effect.
         "StandbyAppend": admin::StandbyAppendRequest => admin::StandbyAppendResponse, read;
         "AccountsExport": admin::AccountsExportRequest => admin::AccountsExportResponse, read;
+        "MetadataChanges": admin::MetadataChangesRequest => admin::MetadataChangesResponse, read;
+        "MetadataExport": admin::MetadataExportRequest => admin::MetadataChangesResponse, read;
     }
 }
 

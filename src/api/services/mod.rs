@@ -11,6 +11,7 @@ mod election;
 mod kv;
 mod lock;
 mod maintenance;
+mod metadata;
 mod quotas;
 mod reflection;
 mod standby;

@@ -61,6 +61,18 @@ impl LogCore {
                 let report = Box::new(self.standby_report(with_accounts));
                 self.cx.replies.send(core, Reply::Standby { token, report });
             }
+            Request::Metadata {
+                token,
+                after,
+                with_state,
+            } => {
+                let report = Box::new(cx.state.metadata_changes(after, with_state, now));
+                cx.replies.send(core, Reply::Metadata { token, report });
+            }
+            Request::LastWitness { token } => {
+                let index = cx.state.last_witness_index();
+                cx.replies.send(core, Reply::LastWitness { token, index });
+            }
             Request::Damaged { damage, description } => {
                 self.health.repair_mut().on_damage(cx, damage, &description, now)
             }

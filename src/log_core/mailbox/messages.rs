@@ -15,7 +15,7 @@ use bytes::Bytes;
 use ringd_disk::damage::Damage;
 use ringd_flow::{Flow, Wait, WatchPressure, WriteCost};
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
-use ringd_proto::ringdpb::{AccountSet, QuotaStatus, StandbyState};
+use ringd_proto::ringdpb::{AccountSet, MetadataChangesResponse, QuotaStatus, StandbyState, Witness};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::removed::RemovedRecords;
@@ -85,6 +85,14 @@ pub enum Request {
     Quotas { token: u64, query: QuotaQuery },
     /// Report whether the cluster is a standby cluster, and its fences. Reply: `Standby`.
     Standby { token: u64, with_accounts: bool },
+    /// Report the changes of leases, users, roles and quotas since a witness. Reply: `Metadata`.
+    Metadata {
+        token: u64,
+        after: Option<Witness>,
+        with_state: bool,
+    },
+    /// Reply: `LastWitness`.
+    LastWitness { token: u64 },
     /// Wait until the published view contains everything that was committed when this request was made. Reply:
     /// `ReadIndexConfirmed` or `Dropped`.
     ReadIndex { token: u64 },
@@ -247,6 +255,13 @@ pub enum Reply {
     Quotas { token: u64, report: Box<QuotaReport> },
     /// Whether the cluster is a standby cluster, and its fences.
     Standby { token: u64, report: Box<StandbyReport> },
+    /// The changes of leases, users, roles and quotas.
+    Metadata {
+        token: u64,
+        report: Box<MetadataChangesResponse>,
+    },
+    /// The index of the last witness, or 0.
+    LastWitness { token: u64, index: u64 },
     /// The scrubber's targets; `None` while it must wait.
     ScrubTargets {
         token: u64,
@@ -312,6 +327,8 @@ impl Reply {
             | Reply::LeaderMoved { token, .. }
             | Reply::Quotas { token, .. }
             | Reply::Standby { token, .. }
+            | Reply::Metadata { token, .. }
+            | Reply::LastWitness { token, .. }
             | Reply::ScrubTargets { token, .. }
             | Reply::Status { token, .. } => Some(*token),
             Reply::Published | Reply::ProgressHints(_) => None,

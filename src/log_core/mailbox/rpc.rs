@@ -9,6 +9,7 @@ use super::messages::{
 use crate::assembly::presence::{Applicant, MemberReport};
 use bytes::Bytes;
 use ringd_flow::{Flow, Wait, WriteCost};
+use ringd_proto::ringdpb::{MetadataChangesResponse, Witness};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::removed::RemovedRecords;
@@ -116,6 +117,10 @@ rpcs! {
     Quotas { query: super::messages::QuotaQuery } -> super::messages::QuotaReport { Quotas { report } => *report }
     /// Reports whether the cluster is a standby cluster, and its fences.
     Standby { with_accounts: bool } -> super::messages::StandbyReport { Standby { report } => *report }
+    /// Reports the changes of leases, users, roles and quotas since a witness.
+    Metadata { after: Option<Witness>, with_state: bool } -> MetadataChangesResponse { Metadata { report } => *report }
+    /// Returns the index of the last witness, or 0.
+    LastWitness {} -> u64 { LastWitness { index } => index }
     /// Waits until the published view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.

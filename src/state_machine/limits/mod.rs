@@ -92,3 +92,7 @@ pub(crate) const IMPORT_SKIPPED_MAX: usize = 16;
 pub(crate) const COMPACTION_HASHES_KEPT: usize = 10;
 /// The most spans with a checksum for the next compaction's hash. Beyond that number, the spans double in size.
 pub(crate) const COMPACTION_SPANS_MAX: usize = 64 << 10;
+
+/// The memory of the recent changes of leases, users, roles and quotas that a member keeps for a continuous backup. It
+/// holds about 18 000 grants and revocations.
+pub const METADATA_LOG_BYTES: usize = 2 << 20;

@@ -138,6 +138,7 @@ impl State {
             return self.resume(budget);
         }
         self.assert_follows(entry.index, entry.term);
+        self.metadata_log.begin(entry.request, entry.index, entry.now);
         let started = self.begin(entry, fetched);
         if let Err(StateError::MissingRecord(_)) = started {
             return ApplyProgress::NeedsRecords(self.required_records(entry.request));
@@ -184,7 +185,8 @@ impl State {
         }
     }
 
-    fn done(&self, result: Result<ApplyResponse, StateError>) -> ApplyProgress {
+    fn done(&mut self, result: Result<ApplyResponse, StateError>) -> ApplyProgress {
+        self.log_metadata();
         ApplyProgress::Done(Outcome {
             revision: self.revision,
             result,

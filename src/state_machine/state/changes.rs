@@ -1,8 +1,9 @@
 //! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
 //! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
-//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, the bump marker, the quotas, and the
-//! state of a standby cluster. The revision, applied index and term are in the page store's own commit fields.
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, the bump marker, the quotas, the last
+//! witness, and the state of a standby cluster. The revision, applied index and term are in the page store's own commit
+//! fields.
 
 use crate::auth::{AccountChange, Accounts, stored_key};
 use crate::limits::RESTORE_REVISION_MAX;
@@ -16,11 +17,12 @@ use crate::state::alarm::Alarms;
 use crate::state::backend::decode_marker;
 use crate::state::backend::names::{
     AUTH_ENABLED, AUTH_REVISION, BUMP_MARKER, CLUSTER_VERSION, DOWNGRADE, FINISHED_COMPACTION, SCHEDULED_COMPACTION,
-    STANDBY,
+    STANDBY, WITNESS,
 };
 use crate::state::compaction::Compaction;
 use crate::state::lease::{self, Lessor, LessorConfig};
 use crate::state::members::Members;
+use crate::state::metadata_log::MetadataLog;
 use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::standby::StandbyTracker;
 use ringd_proto::etcdserverpb::AlarmMember;
@@ -107,6 +109,9 @@ impl State {
         {
             add(TreeId::Meta, key, value);
         }
+        if let Some(witness) = self.metadata_log.take_change() {
+            add(TreeId::Meta, WITNESS.to_vec(), Some(witness));
+        }
         if let Some(marker) = self.marker.filter(|_| std::mem::take(&mut self.is_marker_new)) {
             add(TreeId::Meta, BUMP_MARKER.to_vec(), encode_revision(marker.main));
         }
@@ -163,6 +168,7 @@ pub struct StateRestorer {
     accounts: Accounts,
     quotas: PrefixQuotas,
     standby: StandbyTracker,
+    metadata_log: MetadataLog,
     scheduled: i64,
     finished: i64,
     marker: Option<Revision>,
@@ -183,6 +189,7 @@ impl StateRestorer {
             accounts: Accounts::default(),
             quotas: PrefixQuotas::default(),
             standby: StandbyTracker::default(),
+            metadata_log: MetadataLog::default(),
             scheduled: -1,
             finished: -1,
             marker: None,
@@ -223,6 +230,7 @@ impl StateRestorer {
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
             BUMP_MARKER => self.marker = Some(decode_marker(value)?),
+            WITNESS => self.metadata_log.restore(value, self.root.fields().applied_index)?,
             _ if key.starts_with(STANDBY) => self.standby.restore(key, value)?,
             _ => self.quotas.restore(key, value)?,
         }
@@ -288,6 +296,7 @@ impl StateRestorer {
             accounts: self.accounts,
             quotas: self.quotas,
             standby: self.standby,
+            metadata_log: self.metadata_log,
             running: None,
             spent_work: 0,
             limits: Default::default(),

@@ -56,6 +56,7 @@ mod intervals;
 pub mod lease;
 pub mod legacy;
 pub mod members;
+mod metadata_log;
 pub mod outcome;
 pub mod placeholder;
 pub mod plan;
@@ -87,6 +88,7 @@ use compaction::Compaction;
 use features::StoredFeature;
 use lease::{Lessor, LessorConfig};
 use members::Members;
+use metadata_log::MetadataLog;
 use prefix_quotas::PrefixQuotas;
 use range::ReadableRevisions;
 use ringd_storage::pages::Root;
@@ -116,6 +118,7 @@ pub struct State {
     accounts: Accounts,
     quotas: PrefixQuotas,
     standby: StandbyTracker,
+    metadata_log: MetadataLog,
     /// The log entry that is partly applied because the work budget of the apply call ran out.
     running: Option<Box<PartlyAppliedEntry>>,
     /// See [`State::spent_work`].

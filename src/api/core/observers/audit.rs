@@ -62,7 +62,10 @@ pub(in crate::core) fn is_audited(method: Method) -> bool {
             method,
             MemberList | MemberRoles | QuotaList | StandbyStatus | Status | Load | Settings | HealthCheck | HealthList
         )
-        || matches!(method, AuthStatus | UserGet | UserList | RoleGet | RoleList);
+        || matches!(
+            method,
+            AuthStatus | UserGet | UserList | RoleGet | RoleList | MetadataChanges
+        );
     !is_read && !method.is_endless()
 }
 

@@ -44,6 +44,8 @@ pub struct Accounts {
     changed: BTreeSet<UserOrRoleName>,
     is_revision_changed: bool,
     is_enabled_changed: bool,
+    /// What the entry that is being applied has changed. Switching authentication on or off adds no name.
+    unlogged: Option<Vec<UserOrRoleName>>,
 }
 
 /// A user or role, each of which a checkpoint stores under its own key.
@@ -110,6 +112,7 @@ impl Default for Accounts {
             changed: BTreeSet::new(),
             is_revision_changed: false,
             is_enabled_changed: false,
+            unlogged: None,
         }
     }
 }
@@ -194,9 +197,8 @@ impl Accounts {
         self.recompute_all_permissions();
     }
 
-    /// Returns the changes to the auth store since the last call.
-    pub(crate) fn take_changes(&mut self) -> Vec<AccountChange> {
-        let stored = |name| match name {
+    fn stored(&self, name: UserOrRoleName) -> AccountChange {
+        match name {
             UserOrRoleName::User(name) => {
                 let value = self.users.get(&name).map(Message::encode_to_vec);
                 AccountChange::User(name, value)
@@ -205,8 +207,13 @@ impl Accounts {
                 let value = self.roles.get(&name).map(|role| role.bytes.to_vec());
                 AccountChange::Role(name, value)
             }
-        };
-        let mut changes: Vec<AccountChange> = std::mem::take(&mut self.changed).into_iter().map(stored).collect();
+        }
+    }
+
+    /// Returns the changes to the auth store since the last call.
+    pub(crate) fn take_changes(&mut self) -> Vec<AccountChange> {
+        let changed = std::mem::take(&mut self.changed);
+        let mut changes = Vec::from_iter(changed.into_iter().map(|name| self.stored(name)));
         if std::mem::take(&mut self.is_revision_changed) {
             changes.push(AccountChange::Revision(self.revision));
         }
@@ -214,6 +221,31 @@ impl Accounts {
             changes.push(AccountChange::Enabled(self.is_enabled));
         }
         changes
+    }
+
+    #[inline]
+    pub(crate) fn has_unlogged(&self) -> bool {
+        self.unlogged.is_some()
+    }
+
+    /// Forgets the changes since the last call, and returns them if they are `wanted`.
+    pub(crate) fn take_unlogged(&mut self, wanted: bool) -> Option<Vec<AccountChange>> {
+        let names = self.unlogged.take().filter(|_| wanted)?;
+        Some(self.with_status(names.into_iter()))
+    }
+
+    /// The changes that create these accounts from none.
+    pub(crate) fn as_changes(&self) -> Vec<AccountChange> {
+        let users = self.users.keys().cloned().map(UserOrRoleName::User);
+        self.with_status(users.chain(self.roles.keys().cloned().map(UserOrRoleName::Role)))
+    }
+
+    fn with_status(&self, names: impl Iterator<Item = UserOrRoleName>) -> Vec<AccountChange> {
+        let status = [
+            AccountChange::Revision(self.revision),
+            AccountChange::Enabled(self.is_enabled),
+        ];
+        names.map(|name| self.stored(name)).chain(status).collect()
     }
 
     /// Applies an Auth request; returns `None` for any other request. `before` is the index of the previous entry.
@@ -329,6 +361,7 @@ impl Accounts {
             return Err(AuthError::NoRootRole);
         }
         (self.is_enabled, self.is_enabled_changed) = (true, true);
+        self.unlogged.get_or_insert_default();
         self.recompute_all_permissions();
         Ok(AuthResponse::Done)
     }
@@ -483,7 +516,7 @@ impl Accounts {
                 account.roles.retain(|role| role != name);
                 self.stored_bytes -= before - account.encoded_len();
             }
-            self.changed.insert(UserOrRoleName::User(user.clone()));
+            self.note_change(UserOrRoleName::User(user.clone()));
             self.grants.remove(&(name.into(), user.into()));
         }
         Ok(AuthResponse::Done)
@@ -529,18 +562,24 @@ impl Accounts {
     fn bump_revision(&mut self) {
         self.revision += 1;
         self.is_revision_changed = true;
+        self.unlogged.get_or_insert_default();
         Arc::make_mut(&mut self.permissions).revision = self.revision;
+    }
+
+    fn note_change(&mut self, name: UserOrRoleName) {
+        self.unlogged.get_or_insert_default().push(name.clone());
+        self.changed.insert(name);
     }
 
     fn user_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(UserOrRoleName::User(name.into()));
+        self.note_change(UserOrRoleName::User(name.into()));
         self.recompute_permissions(name);
     }
 
     fn role_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(UserOrRoleName::Role(name.into()));
+        self.note_change(UserOrRoleName::Role(name.into()));
         for user in self.users_of(name) {
             self.recompute_permissions(&user);
         }

@@ -148,6 +148,7 @@ impl Accounts {
             permissions.tokens.clear();
         }
         (permissions.users, permissions.revision) = (new.permissions.users.clone(), new.revision);
+        self.unlogged = Some(new.changed.iter().cloned().collect());
         self.changed.append(&mut new.changed);
         (self.users, self.roles, self.grants) = (new.users, new.roles, new.grants);
         (self.revision, self.is_enabled, self.stored_bytes) = (new.revision, new.is_enabled, new.stored_bytes);

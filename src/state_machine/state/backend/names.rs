@@ -63,5 +63,7 @@ pub const STANDBY: &[u8] = ringd_storage::pages::FORMAT_4_KEY;
 pub(crate) const STANDBY_PART: &[u8] = b"ringdStandby/";
 /// Not one of etcd's: the key in the page store's `Meta` tree for the index at which that state was last in use.
 pub(crate) const STANDBY_ENDED: &[u8] = b"ringdStandbyEnded";
+/// Not one of etcd's: the key in the page store's `Meta` tree that stores the last witness.
+pub(crate) const WITNESS: &[u8] = b"ringdWitness";
 /// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

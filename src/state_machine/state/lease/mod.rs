@@ -29,6 +29,7 @@ use deadlines::LeaseDeadlineHeap;
 use delegation::DelegatedLeaseExpiry;
 pub use delegation::DelegatedRenewer;
 use indexmap::IndexMap;
+use ringd_proto::ringdpb::ReplicatedLease;
 use std::collections::BTreeSet;
 use std::time::Duration;
 pub(super) use stored::decode_stored;
@@ -76,6 +77,8 @@ pub struct Lessor {
     outdated_checkpoints: Vec<i64>,
     /// Leases that the next page store checkpoint has to write or delete.
     changed: BTreeSet<i64>,
+    /// The grants and revocations of the entry that is being applied.
+    unlogged: Vec<ReplicatedLease>,
     attached_keys: usize,
 }
 
@@ -219,6 +222,7 @@ impl Lessor {
         let ttl_s = ttl_s.max(self.config.min_ttl_s);
         self.leases.insert(id, Lease::new(ttl_s, 0));
         self.changed.insert(id);
+        self.unlogged.push(ReplicatedLease { id, ttl: ttl_s });
         if self.primary {
             self.refresh(id, now);
             self.schedule_checkpoint(id, now);
@@ -303,6 +307,7 @@ impl Lessor {
             self.leases.shrink_to(2 * self.leases.len());
         }
         self.changed.insert(id);
+        self.unlogged.push(ReplicatedLease { id, ttl: 0 });
         let leases = &self.leases;
         if lease.wake_at.is_some() {
             self.expiries

@@ -34,5 +34,6 @@ impl Lessor {
         lease.reclaim();
         (lease.ttl_s, lease.remaining_ttl_s, lease.delegation) = (ttl_s.max(self.config.min_ttl_s), 0, None);
         self.changed.insert(id);
+        self.unlogged.push(ReplicatedLease { id, ttl: lease.ttl_s });
     }
 }

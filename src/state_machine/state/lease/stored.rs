@@ -7,6 +7,7 @@ use crate::mvcc::index::{KeyIndexTree, NEWEST};
 use crate::state::read::for_each;
 use prost::Message;
 use ringd_proto::leasepb;
+use ringd_proto::ringdpb::ReplicatedLease;
 use ringd_wire_format::bounded;
 use std::ops::ControlFlow;
 
@@ -45,6 +46,22 @@ impl Lessor {
             }
             ControlFlow::Continue(())
         });
+    }
+
+    #[inline]
+    pub(in crate::state) fn has_unlogged(&self) -> bool {
+        !self.unlogged.is_empty()
+    }
+
+    /// The grants and revocations since the last call.
+    pub(in crate::state) fn take_unlogged(&mut self) -> impl Iterator<Item = ReplicatedLease> {
+        self.unlogged.drain(..)
+    }
+
+    /// All leases, with the TTLs that they were granted.
+    pub(in crate::state) fn granted(&self) -> Vec<ReplicatedLease> {
+        let granted = |(&id, lease): (&i64, &Lease)| ReplicatedLease { id, ttl: lease.ttl_s };
+        self.leases.iter().map(granted).collect()
     }
 
     /// The leases that changed since the last call, as stored key and value. The value is `None` for a revoked lease.

@@ -152,6 +152,8 @@ pub struct PrefixQuotas {
     /// The index of the last entry that left the cluster without quotas, or reset the allowances; 0 if there was none.
     ended_at: u64,
     has_changed: bool,
+    /// Whether the entry that is being applied has set or deleted a quota.
+    has_unlogged: bool,
     changed_growth: BTreeSet<Revision>,
 }
 
@@ -207,6 +209,7 @@ impl PrefixQuotas {
             }
         };
         self.has_changed = true;
+        self.has_unlogged = true;
         Ok(count)
     }
 
@@ -233,6 +236,7 @@ impl PrefixQuotas {
         self.usage_bytes -= usage.keys().map(|prefix| tracking_bytes(prefix)).sum::<usize>();
         self.index = PatternIndex::of(self.quotas.iter().map(|quota| &quota.pattern));
         self.has_changed = true;
+        self.has_unlogged = true;
         if self.is_empty() {
             self.ended_at = index;
             self.forget_growth();

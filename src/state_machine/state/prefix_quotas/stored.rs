@@ -10,10 +10,10 @@ use super::{Pattern, PrefixQuotas, TrackedQuota};
 use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTAS_MAX};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
-use crate::state::backend::names::{QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
+use crate::state::backend::names::{CLUSTER, QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
 use prost::Message;
 use ringd_proto::etcdserverpb::StoredQuotas;
-use ringd_proto::ringdpb::Quota;
+use ringd_proto::ringdpb::{MetadataRow, Quota};
 use ringd_wire_format::bounded;
 
 /// Decodes and validates the value of [`QUOTAS`].
@@ -36,13 +36,35 @@ pub(crate) fn decode_growth(key: &[u8], value: &[u8]) -> Result<(Revision, u32),
 }
 
 impl PrefixQuotas {
+    fn encode(&self) -> Vec<u8> {
+        let quotas = self.quotas.iter().map(TrackedQuota::message).collect();
+        StoredQuotas { quotas }.encode_to_vec()
+    }
+
+    /// The quotas as a pair of etcd's database. The value is empty if there are none.
+    pub(in crate::state) fn row(&self) -> MetadataRow {
+        MetadataRow {
+            bucket: CLUSTER.into(),
+            key: QUOTAS.into(),
+            value: self.encode().into(),
+        }
+    }
+
+    #[inline]
+    pub(in crate::state) fn has_unlogged(&self) -> bool {
+        self.has_unlogged
+    }
+
+    /// The row, if it has changed since the last call.
+    pub(in crate::state) fn take_unlogged(&mut self) -> Option<MetadataRow> {
+        std::mem::take(&mut self.has_unlogged).then(|| self.row())
+    }
+
     /// The rows that changed since the last call; `None` deletes one.
     pub(in crate::state) fn take_changes(&mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let mut rows = Vec::new();
         if std::mem::take(&mut self.has_changed) {
-            let quotas = self.quotas.iter().map(TrackedQuota::message).collect();
-            let value = (!self.is_empty()).then(|| StoredQuotas { quotas }.encode_to_vec());
-            rows.push((QUOTAS.to_vec(), value));
+            rows.push((QUOTAS.to_vec(), (!self.is_empty()).then(|| self.encode())));
             rows.push((QUOTAS_ENDED.to_vec(), Some(self.ended_at.to_be_bytes().to_vec())));
         }
         for revision in std::mem::take(&mut self.changed_growth) {
@@ -60,6 +82,7 @@ impl PrefixQuotas {
                 self.set(&quota).map_err(|_| "an invalid quota")?;
             }
             self.has_changed = false;
+            self.has_unlogged = false;
         } else if key == QUOTAS_ENDED {
             self.ended_at = u64::from_be_bytes(value.try_into().map_err(|_| "an invalid log index")?);
         } else if key.starts_with(QUOTA_GROWTH) {

@@ -4,6 +4,7 @@ mod compaction_hashes;
 mod cost;
 mod depth;
 mod harness;
+mod metadata_log;
 mod model;
 mod prefix_quotas;
 mod random;
