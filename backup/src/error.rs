@@ -18,6 +18,9 @@ pub enum Error {
         location: String,
         cause: String,
     },
+    /// An object is locked, or the credentials do not allow deletions.
+    #[error("the target refuses to delete {object}: {cause}")]
+    Undeletable { object: String, cause: String },
     /// A backup object is missing, truncated, corrupt or unreadable.
     #[error("{object} is {problem}")]
     Damaged { object: String, problem: String },
@@ -28,7 +31,7 @@ pub enum Error {
     /// The requested revision or time is not in the backup.
     #[error("{0}")]
     NotRestorable(String),
-    /// Users or roles changed before the requested moment, and no full backup has that change.
+    /// Before the requested moment there was a change of users or roles that only a later full backup can have.
     #[error(
         "users or roles changed after the last full backup before this moment, so deleted users or permissions could \
          return; the last moment that can be restored whole is {last_whole}; restore that revision with \

@@ -29,9 +29,9 @@ pub(crate) const FULL_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 /// The longest interval between two listings of the backup target, which find gaps and expired objects.
 pub(crate) const INSPECTION_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
-/// The most keys in one page of those that prove a cluster's history.
-pub(crate) const PROOF_PAGE_KEYS_MAX: usize = 16 << 10;
-/// The revisions that are written during a proof are collected up to this size. The rest is read after the proof.
+/// The most keys in one page of those that are compared with a backup.
+pub(crate) const PAGE_KEYS_MAX: usize = 16 << 10;
+/// The revisions that are written while the keys are read are collected up to this size. The rest is read afterwards.
 pub(crate) const BACKLOG_BYTES: usize = 64 << 20;
 /// A larger difference between the progress of the wall clock and of the monotonic clock is a clock step.
 pub(crate) const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);

@@ -4,10 +4,16 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Safeguard {
     /// A timeline continues only if the cluster has its keys.
-    KeysProof,
+    SameKeys,
     /// A timeline continues only if the cluster has its users.
-    UsersProof,
-    /// A compaction while the keys are read does not fail the proof.
+    SameUsers,
+    /// A witness stands in for the keys only together with the revisions after it.
+    SameTail,
+    /// A restore places a metadata change by its revision, and not by when it was polled.
+    ChangeRevisions,
+    /// A change of users that a member no longer has in its log makes the following moments not whole.
+    MissedChanges,
+    /// A compaction while the keys are read does not fail their comparison.
     Backlog,
     /// A clock step starts a new clock period.
     ClockPeriods,

@@ -69,6 +69,10 @@ CASES = [
     ("ringd_backup_age_seconds", "5+60x20", "BackupStale"),
     ("ringd_backup_age_seconds", "5 stale", "BackupMissing"),
     ("ringd_backup_break_age_seconds", "0+60x20", "BackupHistoryBroke"),
+    ("ringd_backup_proof_failed", "1+0x20", "BackupUnproven"),
+    ("ringd_backup_last_proof_timestamp_seconds", "-200000+0x20", "BackupUnproven"),
+    ("ringd_backup_last_proof_timestamp_seconds", "-100000+0x20", None),
+    ("ringd_backup_last_proof_timestamp_seconds", "0+0x20", None),
     ("ringd_backup_source_fenced", "1+0x20", "SourceFenced"),
     ('ringd_replicate_lag_seconds instance="active"', "1+60x20", "StandbyClusterLags"),
     ('ringd_replicate_lag_seconds instance="active"', "1 stale", "ReplicatorMissing"),
@@ -99,6 +103,12 @@ def check(rules: Json, scenarios: list[Json]) -> None:
 class Alerts(unittest.TestCase):
     def test_each_fault_fires_only_its_alert(self) -> None:
         check(RULES, [scenario(*case) for case in CASES])
+
+    def test_backup_that_never_passes_a_proof_fires_after_six_hours(self) -> None:
+        series = {"series": 'ringd_backup_last_proof_timestamp_seconds{job="backup"}', "values": "0+0x400"}
+        alert = 'count(ALERTS{alertstate="firing", alertname="RingdBackupUnproven"})'
+        firing = {"expr": alert, "eval_time": "390m", "exp_samples": [{"labels": "{}", "value": 1}]}
+        check(RULES, [{"interval": "1m", "input_series": [series], "promql_expr_test": [firing]}])
 
     def test_rules_of_a_release_ignore_others_and_expect_its_backup(self) -> None:
         rules = render({}, "--values", ALL_OPTIONS)["PrometheusRule/ringd"]["spec"]

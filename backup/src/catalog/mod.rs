@@ -1,7 +1,7 @@
 //! The timelines (unbroken cluster histories) in a backup target, and the points in time that they can restore.
 //!
 //! A timeline is a history without jumps: one cluster, every revision. A chain is a full backup and the segments that
-//! follow it without a gap. Only object names and each timeline's head object, which records where it ends, are read
+//! follow it without a gap. Only object names and each timeline's newest head, which records where it ends, are read
 //! here; [`crate::verify`] reads the contents.
 
 pub(crate) mod periods;
@@ -9,7 +9,7 @@ pub(crate) mod periods;
 mod tests;
 pub(crate) mod users;
 
-use crate::format::name::{self, FullBackupName, NOT_SYNCED, SegmentName};
+use crate::format::name::{self, FullBackupName, HeadName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupHeadMetadata, BackupPosition, FullBackupMetadata};
 use crate::{BackupTarget, Error, Moment, Result, Timestamp};
@@ -36,7 +36,10 @@ pub(crate) struct ListedBackupFile<N> {
 #[derive(Debug, Default)]
 pub struct BackupTimeline {
     pub id: String,
+    /// The content of the newest head.
     pub(crate) head: Option<BackupHeadMetadata>,
+    /// The heads, oldest first.
+    pub(crate) heads: Vec<HeadName>,
     /// The full backups, in name order.
     pub(crate) fulls: Vec<ListedBackupFile<FullBackupName>>,
     /// The segments, in name order. Two can have the same sequence number, after another backup process took over.
@@ -99,10 +102,9 @@ impl BackupTimeline {
             id,
             ..Default::default()
         };
-        // Read the object that records the backup's end before listing: all that it refers to was written earlier.
-        match BackupFileReader::read_mutable(target, &name::head(&timeline.id)).await {
-            Ok(head) => timeline.head = head,
-            Err(error) => timeline.mark_damaged(error)?,
+        // The head is read before the listing, because all that it refers to was written earlier.
+        if let Err(error) = timeline.load_head(target).await {
+            timeline.mark_damaged(error)?;
         }
         for (path, size) in target.list(&timeline.id).await? {
             if let Some(name) = SegmentName::parse(&timeline.id, &path) {
@@ -115,6 +117,26 @@ impl BackupTimeline {
         timeline.segments.sort_by_key(|segment| segment.name);
         timeline.drop_unsettled_segments();
         Ok(timeline)
+    }
+
+    /// A head that vanishes after its listing has been removed for a newer one.
+    async fn load_head(&mut self, target: &BackupTarget) -> Result<()> {
+        let mut missing = None;
+        loop {
+            let listing = target.list(&name::heads(&self.id)).await?;
+            self.heads = (listing.iter().filter_map(|(path, _)| HeadName::parse(&self.id, path))).collect();
+            self.heads.sort();
+            let newest = self.heads.last();
+            let path = newest.map_or_else(|| name::format_1_head(&self.id), |name| name.path(&self.id));
+            if missing.as_ref() == Some(&path) {
+                return Ok(());
+            }
+            self.head = BackupFileReader::read_small(target, &path).await?;
+            if self.head.is_some() {
+                return Ok(());
+            }
+            missing = Some(path);
+        }
     }
 
     /// Ignores a false gap: a listing can miss a segment that is written concurrently, yet show the next segment.
@@ -259,7 +281,7 @@ impl BackupTimeline {
     fn describe_gap(&self, first: u64, resumed: u64, after: i64, last: i64) -> String {
         let contents = match last > after {
             true => format!("revisions {} to {last}", after + 1),
-            false => "changes of leases".to_string(),
+            false => "changes of leases or users".to_string(),
         };
         let pattern = |sequence: u64| format!("{}/{sequence:012}-*.segment", self.id);
         match resumed > first + 1 {
@@ -305,7 +327,11 @@ impl BackupTimeline {
         let newest = self.head.as_ref().and_then(|head| head.full.clone());
         let is_listed = |path: &String| self.fulls.iter().any(|full| full.name.path(&self.id) == *path);
         let missing_full = newest.filter(|path| !is_listed(path));
-        let missing_head = Some(name::head(&self.id)).filter(|_| self.head.is_none());
+        let has_damaged_head = self
+            .damaged
+            .keys()
+            .any(|path| path.starts_with(&name::format_1_head(&self.id)));
+        let missing_head = (self.head.is_none() && !has_damaged_head).then(|| name::heads(&self.id));
         let missing = missing_full.into_iter().chain(missing_head);
         let missing = missing.filter(|path| !self.damaged.contains_key(path));
         let others = missing.map(|path| format!("{path} is missing"));

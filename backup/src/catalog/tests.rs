@@ -37,7 +37,9 @@ fn timeline(fulls: &[i64], missing: &[u64]) -> BackupTimeline {
             position,
             full: None,
             is_fenced: false,
+            proof: None,
         }),
+        heads: Vec::new(),
         fulls: fulls
             .iter()
             .map(full)

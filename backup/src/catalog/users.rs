@@ -1,6 +1,7 @@
-//! Finds where the users and roles of a full backup stop being the cluster's.
+//! Finds where a full backup and its segments stop having the cluster's users and roles.
 //!
-//! Only full backups hold users. Each segment's header counts the changes so far, which shows if one came later.
+//! Segments lack the passwords that etcd withholds, and the changes that the backup has missed. Each segment's header
+//! counts those changes so far, which shows if one came after the full backup.
 
 use super::{BackupTimeline, ListedBackupFile};
 use crate::format::BackupPosition;

@@ -1,4 +1,4 @@
-//! The digest of all keys at one revision, by which a cluster proves that it has the history of a backup.
+//! The digest of all keys at one revision, by which a cluster shows that it has the history of a backup.
 //!
 //! It is the sum of one hash for each key, so a revision updates it without reading the other keys.
 
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 pub(crate) struct KeysDigest {
     keyed_hash: Context,
-    /// The hash of each key's current version, by the hash of its name. A collision can only make a proof fail.
+    /// The hash of each key's current version, by the hash of its name. A collision can only make a check fail.
     versions: HashMap<u64, u64>,
     sum: u64,
 }
@@ -24,18 +24,34 @@ impl KeysDigest {
         }
     }
 
-    pub(crate) fn put(&mut self, pair: &KeyValue) {
-        self.put_fields(&KeyValueView {
+    pub(crate) fn put(&mut self, pair: &KeyValue) -> u64 {
+        let hash = self.version_hash(pair);
+        self.put_hash(&pair.key, hash);
+        hash
+    }
+
+    pub(crate) fn put_fields(&mut self, pair: &KeyValueView<'_>) {
+        self.put_hash(pair.key, self.fields_hash(pair));
+    }
+
+    /// Sets a key to the version with this [`KeysDigest::version_hash`].
+    pub(crate) fn put_hash(&mut self, key: &[u8], hash: u64) {
+        let replaced = self.versions.insert(self.hash(&[key]), hash);
+        self.sum = self.sum.wrapping_add(hash).wrapping_sub(replaced.unwrap_or(0));
+    }
+
+    pub(crate) fn version_hash(&self, pair: &KeyValue) -> u64 {
+        self.fields_hash(&KeyValueView {
             key: &pair.key,
             create_revision: pair.create_revision,
             mod_revision: pair.mod_revision,
             version: pair.version,
             value: &pair.value,
             lease: pair.lease,
-        });
+        })
     }
 
-    pub(crate) fn put_fields(&mut self, pair: &KeyValueView<'_>) {
+    fn fields_hash(&self, pair: &KeyValueView<'_>) -> u64 {
         let key_length = pair.key.len() as i64;
         let numbers = [
             pair.create_revision,
@@ -44,9 +60,21 @@ impl KeysDigest {
             pair.lease,
             key_length,
         ];
-        let hash = self.hash(&[numbers.map(i64::to_le_bytes).as_flattened(), pair.key, pair.value]);
-        let replaced = self.versions.insert(self.hash(&[pair.key]), hash);
-        self.sum = self.sum.wrapping_add(hash).wrapping_sub(replaced.unwrap_or(0));
+        self.hash(&[numbers.map(i64::to_le_bytes).as_flattened(), pair.key, pair.value])
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.versions.len()
+    }
+
+    /// The number of keys that only one of two digests has, or that they have in different versions.
+    pub(crate) fn count_differences(&self, other: &KeysDigest) -> usize {
+        let differing = self
+            .versions
+            .iter()
+            .filter(|(key, hash)| other.versions.get(key) != Some(hash));
+        let missing = other.versions.keys().filter(|key| !self.versions.contains_key(key));
+        differing.count() + missing.count()
     }
 
     pub(crate) fn delete(&mut self, key: &[u8]) {

@@ -6,6 +6,7 @@ pub(crate) mod encryption;
 pub(crate) mod name;
 pub(crate) mod object;
 pub(crate) mod record;
+pub(crate) mod rows;
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -20,9 +21,14 @@ pub(crate) struct BackupPosition {
     pub keys: Option<String>,
     /// The auth status at the last poll. Early backups have none.
     pub auth: Option<BackedUpAuthStatus>,
-    /// Counts the times that users or roles may have changed. A full backup with a lower count has outdated ones.
+    /// Counts the changes of users, roles or quotas that the segments do not show exactly. A restore from a full backup
+    /// with a lower count is not whole.
     #[serde(default)]
     pub auth_changes: u64,
+    /// The index and request ID of the witness up to which the segments have ringd's metadata changes.
+    pub last_witness: Option<(u64, u64)>,
+    /// The digests of the users, roles and quotas, if ringd has reported them.
+    pub rows: Option<rows::RowDigests>,
     pub compact_revision: i64,
     /// The time up to which the backup is complete: no revision above `revision` was committed before it.
     pub synced: Timestamp,
@@ -47,9 +53,8 @@ pub(crate) struct TimelineOrigin {
     pub runtime: Runtime,
 }
 
-/// The metadata of the head object, which records where a backup timeline ends and is its only mutable object. It
-/// reveals missing objects at the timeline's end, and advances the time of an idle cluster's backup without new
-/// segments.
+/// The metadata of a head, which records where a timeline ends. It reveals missing objects at that end, and advances
+/// the time of an idle cluster's backup without new segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct BackupHeadMetadata {
     pub position: BackupPosition,
@@ -58,6 +63,19 @@ pub(crate) struct BackupHeadMetadata {
     /// Whether the cluster had a fence at the last poll. Backups up to 0.3.0 do not say.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fenced: bool,
+    pub proof: Option<LastProof>,
+}
+
+/// The last proof that has passed or failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastProof {
+    pub time: Timestamp,
+    pub runtime: Runtime,
+    pub has_failed: bool,
+    /// Whether it had no private key, and so could not decrypt the backup.
+    pub is_partial: bool,
+    /// The time of the last proof that has passed.
+    pub passed: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

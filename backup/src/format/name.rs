@@ -1,6 +1,7 @@
 //! The names of backup objects. They hold all that is needed to plan a restore, so planning reads only a listing.
 //!
-//! Expired objects are removed even by a process that fails to write `writer`, because the target may be full.
+//! No name is ever written twice with different content. Expired objects are removed even by a process that fails to
+//! write its claim, because the target may be full.
 //!
 //! Backups of 0.1.0 have no clock periods. Their times never go back: after the clock was set back, they stand still
 //! until it has caught up. A restore by time warns if the next revision's `time` equals its `not_before`, or its
@@ -11,6 +12,8 @@
 //! `TIMELINE` is a number of six digits, a dash and eight random hexadecimal digits. The other fields are decimal, and
 //! `SEQUENCE` has twelve digits. Times are microseconds since the Unix epoch. Other names are ignored.
 //!
+//! * `CLAIM`: a generation of six digits, a dash and 16 random hexadecimal digits. The highest claim may write
+//! * `COUNT`: twelve digits that count the heads of a claim. The highest claim's highest head applies
 //! * `SEQUENCE`: of a segment: its number, from 0 in each timeline. Of a full backup: the first segment to apply to it
 //! * `REVISION`, `TIME`: the full backup's revision, and when its first bytes arrived
 //! * `AFTER`, `LAST`: the segment has the revisions above `AFTER` up to `LAST`, each complete; none if they are equal
@@ -19,14 +22,84 @@
 //!   unknown time
 //! * `SEALED`: no record of the segment has a later time
 
-use crate::target::{FULL_EXTENSION, SEGMENT_EXTENSION};
+use crate::target::{CLAIM_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, SEGMENT_EXTENSION};
 use crate::{Moment, Timestamp};
 
-/// The name of the object that identifies the one process that may write to the backup target.
-pub(crate) const WRITER: &str = "writer";
+/// The folder of the claims.
+pub(crate) const CLAIMS: &str = "claims";
+/// The object that names the writer in format 1.
+pub(crate) const FORMAT_1_WRITER: &str = "writer";
 
-pub(crate) fn head(timeline: &str) -> String {
+/// The folder of a timeline's heads.
+pub(crate) fn heads(timeline: &str) -> String {
+    format!("{timeline}/heads")
+}
+
+/// The one head that a timeline has in format 1.
+pub(crate) fn format_1_head(timeline: &str) -> String {
     format!("{timeline}/head")
+}
+
+/// A process's claim to be the one that writes to a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClaimName {
+    pub generation: u64,
+    /// Orders the claims of processes that start at once.
+    pub random: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HeadName {
+    pub claim: ClaimName,
+    pub count: u64,
+}
+
+impl ClaimName {
+    pub(crate) fn path(&self) -> String {
+        format!("{CLAIMS}/{}{CLAIM_EXTENSION}", self.stem())
+    }
+
+    pub(crate) fn parse(path: &str) -> Option<ClaimName> {
+        let name = ClaimName::from_stem(stem(path, CLAIM_EXTENSION)?)?;
+        (name.path() == path).then_some(name)
+    }
+
+    fn stem(&self) -> String {
+        format!("{:06}-{:016x}", self.generation, self.random)
+    }
+
+    fn from_stem(stem: &str) -> Option<ClaimName> {
+        let (generation, random) = stem.split_once('-')?;
+        Some(ClaimName {
+            generation: generation.parse().ok().filter(|generation| *generation < u64::MAX)?,
+            random: u64::from_str_radix(random, 16).ok()?,
+        })
+    }
+}
+
+impl HeadName {
+    pub(crate) fn path(&self, timeline: &str) -> String {
+        format!(
+            "{}/{}-{:012}{HEAD_EXTENSION}",
+            heads(timeline),
+            self.claim.stem(),
+            self.count
+        )
+    }
+
+    pub(crate) fn parse(timeline: &str, path: &str) -> Option<HeadName> {
+        let (claim, count) = stem(path, HEAD_EXTENSION)?.rsplit_once('-')?;
+        let name = HeadName {
+            claim: ClaimName::from_stem(claim)?,
+            count: count.parse().ok()?,
+        };
+        (name.path(timeline) == path).then_some(name)
+    }
+}
+
+/// A file's name without its folders and extension.
+fn stem<'a>(path: &'a str, extension: &str) -> Option<&'a str> {
+    Some(path.strip_suffix(extension)?.rsplit_once('/')?.1)
 }
 
 /// A new backup timeline ID. The random part separates the timelines of two processes that start at once.
@@ -131,7 +204,7 @@ impl FullBackupName {
 
 /// Parses the numbers in a file name. No number is negative, and each can be incremented without overflow.
 fn numbers<const N: usize>(path: &str, extension: &str) -> Option<[i64; N]> {
-    let (_, name) = path.strip_suffix(extension)?.split_once('/')?;
+    let name = stem(path, extension)?;
     let parse = |number: &str| number.parse().ok().filter(|number| *number < i64::MAX);
     let numbers: Option<Vec<i64>> = name.split('-').map(parse).collect();
     numbers?.try_into().ok()

@@ -6,14 +6,16 @@
 //!
 //! Backups of 0.1.0 lack the fields marked with \*.
 //!
-//! * `writer`: a random string. Blocks: none.
-//! * `head`: a `position`, and the path of the newest `full` backup or null. Blocks: none.
+//! * claim: null. Blocks: none.
+//! * head: a `position`, the path of the newest `full` backup or null, and since format 2 the last `proof`. Blocks:
+//!   none.
 //! * full backup: `auth_enabled`, `auth_revision` and `auth_changes`\*, as polled before it; `users`\*; `runtime`\*.
 //!   Blocks: rows.
-//! * segment: the position at its end. Blocks: revisions and changes of leases, or none.
+//! * segment: the position at its end. Blocks: revisions and metadata changes, or none.
 //!
 //! A position has `cluster_id`, `raft_term`, `revision`, `compact_revision`, `synced`, `next_sequence`, `recipients`,
 //! `keys`\*, `auth`\*, `auth_changes`\*, `runtime`\* and `origin`\*. In 0.1.0 it has a `witness`, which is ignored.
+//! Format 2 adds `last_witness` and `rows`.
 //!
 //! * `recipients`: the first 8 bytes of the SHA-256 of the sorted, concatenated public keys, in hexadecimal; or null.
 //! * `keys`: the digest of all keys at `revision`, as 16 hexadecimal digits: the sum modulo 2⁶⁴ of one u64 for each
@@ -22,8 +24,10 @@
 //! * `users`: the first 16 bytes of the SHA-256 of the public keys, followed by the length (u64) and bytes of the
 //!   bucket, key and value of each row of `authRoles` and `authUsers`, in hexadecimal.
 //! * `auth`: `auth_enabled` and `auth_revision` at the last poll.
-//! * `auth_changes`: how often users or roles may have changed in the timeline. Each increase has a segment without
-//!   blocks, whose `SYNCED` is the last poll before the change.
+//! * `auth_changes`: how often users, roles or quotas may have changed in a way that the segments do not show exactly.
+//!   Each increase has a segment without blocks, whose `SYNCED` is the last poll before the change.
+//! * `last_witness`: the index and request ID of the log entry up to which a ringd has reported metadata changes.
+//! * `rows`: the digests of the `accounts` and the `quotas`, computed like `users`. Null unless a ringd reported them.
 //! * `runtime`: for how many microseconds backup processes have run on the target, by their monotonic clocks.
 //! * `origin`: the `reason` why the previous timeline ended, and the `runtime` at which this one started; or null.
 //!
@@ -56,7 +60,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 8] = b"ringdbak";
-const VERSION: u32 = 1;
+/// The version that is written. Every earlier one is read.
+const VERSION: u32 = 2;
 /// The length of an object's signature: the magic number, the format version and their checksum.
 const SIGNATURE_BYTES: usize = 16;
 
@@ -125,7 +130,7 @@ pub(crate) struct BackupFileReader<'a> {
 }
 
 impl<'a> BackupFileReader<'a> {
-    /// Opens an immutable object, whose size is known from a listing. Also returns its metadata.
+    /// Opens an object, whose size is known from a listing. Also returns its metadata.
     pub(crate) async fn open<M: DeserializeOwned>(
         target: &'a BackupTarget,
         path: &str,
@@ -134,7 +139,7 @@ impl<'a> BackupFileReader<'a> {
         Self::start(target, path, size, Bytes::new(), TRANSFER_BYTES).await
     }
 
-    /// Returns the metadata of an immutable object, without reading its blocks.
+    /// Returns the metadata of an object, without reading its blocks.
     pub(crate) async fn read_metadata<M: DeserializeOwned>(
         target: &'a BackupTarget,
         path: &str,
@@ -145,7 +150,7 @@ impl<'a> BackupFileReader<'a> {
     }
 
     /// Returns the metadata of a backup object that has only a header, or `None` if it does not exist.
-    pub(crate) async fn read_mutable<M: DeserializeOwned>(target: &'a BackupTarget, path: &str) -> Result<Option<M>> {
+    pub(crate) async fn read_small<M: DeserializeOwned>(target: &'a BackupTarget, path: &str) -> Result<Option<M>> {
         let Some(bytes) = target.read(path, None).await? else {
             return Ok(None);
         };
@@ -177,7 +182,7 @@ impl<'a> BackupFileReader<'a> {
         if magic != MAGIC[..] || checksum != reader.checksum {
             return Err(Error::corrupt(path, "invalid signature"));
         }
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             let object = path.to_string();
             return Err(Error::NewerFormat { object, version });
         }
@@ -301,9 +306,9 @@ mod tests {
     #[tokio::test]
     async fn newer_version_is_not_reported_as_corruption() {
         let mut bytes = object("a");
-        bytes[8] = 2;
+        bytes[8] = 3;
         let checksum = crc32c(&bytes[..12]);
         bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
-        assert!(matches!(read(&bytes).await, Err(Error::NewerFormat { version: 2, .. })));
+        assert!(matches!(read(&bytes).await, Err(Error::NewerFormat { version: 3, .. })));
     }
 }

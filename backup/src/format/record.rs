@@ -1,7 +1,7 @@
 //! The contents of a block of a backup object: protobuf records, compressed with zstd and optionally encrypted.
 //!
 //! ```text
-//! message Record { oneof record { Row row = 1; Revision revision = 2; LeaseChanges leases = 3; } }
+//! message Record { oneof record { Row row = 1; Revision revision = 2; MetadataChanges metadata = 3; } }
 //!
 //! // A pair of etcd's database. The bucket "key" comes last, in order.
 //! message Row { bytes bucket = 1; bytes key = 2; bytes value = 3; }
@@ -12,9 +12,16 @@
 //! message Change { bool tombstone = 1; bytes key_value = 2; }
 //!
 //! // If is_complete, every lease that is not in alive has ended.
-//! message LeaseChanges {
+//! message MetadataChanges {
 //!   int64 time = 1; repeated leasepb.Lease granted = 2; repeated int64 ended = 3;
 //!   bool is_complete = 4; repeated int64 alive = 5;
+//!   // The rest is new in format 2. With a revision, the changes lie between it and the next one. Without one, they
+//!   // lie where the record does.
+//!   int64 revision = 6;
+//!   // Users, roles, the auth status and quotas. An empty value deletes a row. If has_all_accounts, so does absence.
+//!   repeated Row rows = 7; bool has_all_accounts = 8;
+//!   // The users are from etcd's API, and keep the passwords that they had.
+//!   bool lacks_passwords = 9;
 //! }
 //! ```
 
@@ -36,7 +43,7 @@ pub(crate) enum BackupRecord {
     #[prost(message, tag = "2")]
     Revision(RevisionRecord),
     #[prost(message, tag = "3")]
-    Leases(LeaseChanges),
+    Metadata(MetadataChanges),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -45,7 +52,7 @@ struct BackupRecordEnvelope {
     record: Option<BackupRecord>,
 }
 
-/// A key-value pair of etcd's database, in a full backup.
+/// A key-value pair of etcd's database.
 #[derive(Clone, PartialEq, Message)]
 pub struct BucketRow {
     #[prost(bytes = "bytes", tag = "1")]
@@ -81,7 +88,7 @@ pub(crate) struct PutOrTombstone {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct LeaseChanges {
+pub(crate) struct MetadataChanges {
     #[prost(int64, tag = "1")]
     pub time: i64,
     #[prost(message, repeated, tag = "2")]
@@ -93,6 +100,14 @@ pub(crate) struct LeaseChanges {
     pub is_complete: bool,
     #[prost(int64, repeated, tag = "5")]
     pub alive: Vec<i64>,
+    #[prost(int64, tag = "6")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "7")]
+    pub rows: Vec<BucketRow>,
+    #[prost(bool, tag = "8")]
+    pub has_all_accounts: bool,
+    #[prost(bool, tag = "9")]
+    pub lacks_passwords: bool,
 }
 
 /// The same encoding as etcd's `leasepb.Lease`.

@@ -1,6 +1,6 @@
 //! Writes the restored database file in etcd's format, in the two passes over the backup that the bbolt writer needs.
 //!
-//! Values are streamed, so memory grows with the number of keys but not with their values or history. The history is
+//! Values are streamed, so memory grows with the number of keys and versions but not with their values. The history is
 //! compacted as the cluster's was. That makes HashKV equal the cluster's, and keeps the file within its quota.
 
 use super::SourceBackup;
@@ -8,6 +8,7 @@ use super::leases::LeaseTable;
 use super::plan::RestorePlan;
 use super::replay::{KeyVersion, ReplayedBackupItem, replay};
 use crate::format::record::{BucketRow, Lease};
+use crate::format::rows::MetadataRows;
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
 use aws_lc_rs::digest::{Context, SHA256};
@@ -56,7 +57,10 @@ pub(super) async fn write(
     let size = plan.size();
 
     let mut scan = ContentsScan::new(plan.summary.compact_revision);
-    let visit = |item: ReplayedBackupItem<'_>| scan.visit(item).map_err(|error| Error::file(output, error));
+    let visit = |item: ReplayedBackupItem<'_>| {
+        scan.visit(item);
+        Ok(())
+    };
     replay(source, plan, &|bytes| progress(bytes, 2 * size), visit).await?;
     let contents = scan.finish().map_err(|error| Error::file(output, error))?;
 
@@ -85,12 +89,12 @@ struct ContentsScan {
     compact_revision: i64,
     buckets: Buckets,
     leases: LeaseTable,
-    /// Each key's newest version at or below the compact revision. Moved to `kept` when the replay passes that
-    /// revision.
+    metadata: MetadataRows,
+    /// Each key's newest version at or below the compact revision.
     newest: HashMap<Box<[u8]>, KeptVersion>,
-    kept: Vec<KeptVersion>,
-    pass: FileSizingPass,
-    is_measuring: bool,
+    /// The versions above that revision, which the file has after the users, and so can be measured only at the end:
+    /// whether each is a tombstone, and its length.
+    later: Vec<(bool, u32)>,
 }
 
 struct DatabaseContents {
@@ -108,21 +112,21 @@ impl ContentsScan {
             compact_revision,
             buckets: names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into(),
             leases: LeaseTable::default(),
+            metadata: MetadataRows::default(),
             newest: HashMap::new(),
-            kept: Vec::new(),
-            pass: FileSizingPass::new(),
-            is_measuring: false,
+            later: Vec::new(),
         }
     }
 
-    fn visit(&mut self, item: ReplayedBackupItem<'_>) -> Result<(), WriteError> {
+    fn visit(&mut self, item: ReplayedBackupItem<'_>) {
+        item.update_rows(&mut self.metadata);
         match item {
+            ReplayedBackupItem::Row(row) if row.is_metadata() => {}
             ReplayedBackupItem::Row(row) => self.row(row),
-            ReplayedBackupItem::Leases(changes) => self.leases.apply(changes),
-            ReplayedBackupItem::LaterLeases(changes) => self.leases.learn_ttls(changes),
-            ReplayedBackupItem::Version(version) => return self.version(&version),
+            ReplayedBackupItem::Metadata(changes) => self.leases.apply(changes),
+            ReplayedBackupItem::LaterMetadata(changes) => self.leases.learn_ttls(changes),
+            ReplayedBackupItem::Version(version) => self.version(&version),
         }
-        Ok(())
     }
 
     fn row(&mut self, row: &BucketRow) {
@@ -143,12 +147,11 @@ impl ContentsScan {
             .insert(key.to_vec(), value);
     }
 
-    fn version(&mut self, version: &KeyVersion<'_>) -> Result<(), WriteError> {
+    fn version(&mut self, version: &KeyVersion<'_>) {
         self.leases.track(version);
         let entry = (version.revision, version.is_tombstone, version.stored.len());
         if version.revision.main > self.compact_revision {
-            self.start_measuring()?;
-            return measure(&mut self.pass, entry);
+            return self.later.push((version.is_tombstone, version.stored.len() as u32));
         }
         // As in etcd, a tombstone at the compact revision stays, because a watch may start there.
         if version.is_tombstone && version.revision.main < self.compact_revision {
@@ -156,32 +159,20 @@ impl ContentsScan {
         } else {
             self.newest.insert(version.fields.key.into(), entry);
         }
-        Ok(())
     }
 
-    /// Starts the bbolt size calculation, once: adds the buckets that sort before `key`, and the key versions up to the
-    /// compact revision.
-    fn start_measuring(&mut self) -> Result<(), WriteError> {
-        if std::mem::replace(&mut self.is_measuring, true) {
-            return Ok(());
-        }
-        self.measure_buckets(|name| name <= names::KEY)?;
-        self.kept = std::mem::take(&mut self.newest).into_values().collect();
-        self.kept.sort_unstable();
-        self.kept.iter().try_for_each(|entry| measure(&mut self.pass, *entry))
-    }
-
-    fn measure_buckets(&mut self, is_selected: fn(&[u8]) -> bool) -> Result<(), WriteError> {
+    fn measure_buckets(&self, pass: &mut FileSizingPass, is_selected: fn(&[u8]) -> bool) -> Result<(), WriteError> {
         for (name, rows) in self.buckets.iter().filter(|(name, _)| is_selected(name)) {
-            self.pass.bucket(name)?;
-            rows.iter()
-                .try_for_each(|(key, value)| self.pass.put(key, value.len()))?;
+            pass.bucket(name)?;
+            rows.iter().try_for_each(|(key, value)| pass.put(key, value.len()))?;
         }
         Ok(())
     }
 
     fn finish(mut self) -> Result<DatabaseContents, WriteError> {
-        self.start_measuring()?;
+        for row in std::mem::take(&mut self.metadata).rows() {
+            self.insert(&row.bucket, &row.key, row.value.to_vec());
+        }
         let (leases, unknown_leases) = std::mem::take(&mut self.leases).finish();
         for lease in leases {
             self.insert(names::LEASE, &lease.id.to_be_bytes(), lease.encode_to_vec());
@@ -191,12 +182,23 @@ impl ContentsScan {
             self.insert(names::META, names::SCHEDULED_COMPACTION, revision[..length].to_vec());
             self.insert(names::META, names::FINISHED_COMPACTION, revision[..length].to_vec());
         }
-        self.measure_buckets(|name| name > names::KEY)?;
+        let mut kept = Vec::from_iter(std::mem::take(&mut self.newest).into_values());
+        kept.sort_unstable();
+        let mut pass = FileSizingPass::new();
+        self.measure_buckets(&mut pass, |name| name <= names::KEY)?;
+        // Every revision has a key of the same length, so any ascending ones will do.
+        let later = (0..).zip(&self.later).map(|(offset, (is_tombstone, length))| {
+            let revision = Revision::new(self.compact_revision + 1 + offset, 0);
+            (revision, *is_tombstone, *length as usize)
+        });
+        let mut versions = kept.iter().copied().chain(later);
+        versions.try_for_each(|entry| measure(&mut pass, entry))?;
+        self.measure_buckets(&mut pass, |name| name > names::KEY)?;
         Ok(DatabaseContents {
             compact_revision: self.compact_revision,
             buckets: self.buckets,
-            kept: self.kept,
-            layout: self.pass.finish(),
+            kept,
+            layout: pass.finish(),
             unknown_leases,
         })
     }

@@ -1,10 +1,10 @@
 //! Derives the leases that existed at the restore point.
 //!
-//! The backup polls for leases, so its lease records can lag behind its revisions. A lease that is attached to a key at
-//! the restored revision existed then, whatever the lease records say.
+//! etcd's leases are polled as a list, so their records can lag behind the revisions. A lease that is attached to a key
+//! at the restored revision existed then, whatever the lease records say.
 
 use super::replay::KeyVersion;
-use crate::format::record::{Lease, LeaseChanges};
+use crate::format::record::{Lease, MetadataChanges};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use std::collections::{HashMap, HashSet};
 
@@ -23,7 +23,7 @@ impl LeaseTable {
         self.known.insert(lease.id, lease);
     }
 
-    pub(super) fn apply(&mut self, changes: &LeaseChanges) {
+    pub(super) fn apply(&mut self, changes: &MetadataChanges) {
         if changes.is_complete {
             let listed: HashSet<i64> = changes.alive.iter().copied().collect();
             self.alive.retain(|id| listed.contains(id));
@@ -34,7 +34,7 @@ impl LeaseTable {
         changes.granted.iter().for_each(|lease| self.grant(*lease));
     }
 
-    pub(super) fn learn_ttls(&mut self, changes: &LeaseChanges) {
+    pub(super) fn learn_ttls(&mut self, changes: &MetadataChanges) {
         for lease in &changes.granted {
             self.known.entry(lease.id).or_insert(*lease);
         }

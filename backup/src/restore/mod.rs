@@ -17,6 +17,7 @@ pub use goal::RestorePoint;
 pub use replay::KeyVersion;
 
 use crate::format::digest::KeysDigest;
+use crate::format::rows::MetadataRows;
 use crate::revert::{Listing, ValueWithLease};
 use crate::safeguard::Safeguard;
 use crate::{BackupTarget, Error, Identities, KeySelection, Recipients, Result};
@@ -29,7 +30,7 @@ const FENCE_DROPPED: &str = "the cluster was fenced by a switchover or was a sta
                              a cluster that is restored from this file takes writes, and lacks those of the other \
                              cluster. Start it only if that one is lost";
 
-/// A restore's policy if users or roles changed after the full backup that it uses.
+/// A restore's policy if it lacks a change of users or roles, such as a password that etcd withholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaleUsers {
     Refuse,
@@ -83,28 +84,41 @@ impl SourceBackup {
             (None, _) => Ok(None),
             (Some(last_whole), StaleUsers::Refuse) => Err(Error::StaleUsers { last_whole }),
             (Some(last_whole), StaleUsers::Warn) => Ok(Some(format!(
-                "users and roles are restored as of {last_whole}; later changes to them are missing"
+                "users and roles are whole as of {last_whole}; later changes to them are missing where the backup did \
+                 not see them, and a later user can lack its password"
             ))),
         }
     }
 
     /// Computes the digest of the keys at `revision`, for an early backup that has not stored it.
     pub(crate) async fn keys_digest(&self, revision: i64, recipients: &Recipients) -> Result<String> {
-        let compute = async |plan: &RestorePlan| {
-            let mut keys = KeysDigest::new(recipients);
-            let visit = |item: ReplayedBackupItem<'_>| {
-                if let ReplayedBackupItem::Version(version) = item {
-                    // The marker of `--bump-revision` has an empty key, and no read returns it.
-                    match version.is_tombstone || version.fields.key.is_empty() {
-                        true => keys.delete(version.fields.key),
-                        false => keys.put_fields(&version.fields),
-                    }
+        let compute = async |plan: &RestorePlan| self.digests(plan, recipients).await;
+        let (_, (keys, _)) = self.with_plan(RestorePoint::Revision(revision), compute).await?;
+        Ok(keys.value())
+    }
+
+    /// Replays a plan. Returns the digest of its keys, and its users, roles and quotas.
+    pub(crate) async fn digests(
+        &self,
+        plan: &RestorePlan,
+        recipients: &Recipients,
+    ) -> Result<(KeysDigest, MetadataRows)> {
+        let mut keys = KeysDigest::new(recipients);
+        let mut rows = MetadataRows::default();
+        let visit = |item: ReplayedBackupItem<'_>| {
+            item.update_rows(&mut rows);
+            if let ReplayedBackupItem::Version(version) = item {
+                // The marker of `--bump-revision` has an empty key, and no read returns it.
+                if version.is_tombstone || version.fields.key.is_empty() {
+                    keys.delete(version.fields.key);
+                } else {
+                    keys.put_fields(&version.fields);
                 }
-                Ok(())
-            };
-            replay(self, plan, &|_| {}, visit).await.map(|()| keys.value())
+            }
+            Ok(())
         };
-        Ok(self.with_plan(RestorePoint::Revision(revision), compute).await?.1)
+        replay(self, plan, &|_| {}, visit).await?;
+        Ok((keys, rows))
     }
 
     /// Returns the selected keys and their values as they were at the requested revision or time.

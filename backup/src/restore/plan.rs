@@ -16,17 +16,17 @@ pub(crate) struct RestorePlan {
     pub summary: RestoreOutcome,
     pub full: ListedBackupFile<FullBackupName>,
     /// The backup segments after the full backup. The first `required` reach the restore point; the rest are read only
-    /// for lease TTLs.
+    /// for metadata changes.
     pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub required: usize,
-    /// The restore ignores lease grants and revocations recorded after this goal's time.
+    /// The restore ignores metadata changes after this goal's time.
     pub goal: Goal,
     /// Whether the cluster was fenced at the end of the timeline.
     pub is_fenced: bool,
 }
 
 impl RestorePlan {
-    pub(super) async fn new(
+    pub(crate) async fn new(
         source: &SourceBackup,
         timeline: &BackupTimeline,
         goal: impl Into<Goal>,

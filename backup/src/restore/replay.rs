@@ -6,26 +6,30 @@ use super::plan::RestorePlan;
 use super::segment::read_segment;
 use crate::catalog::ListedBackupFile;
 use crate::format::object::BackupFileReader;
-use crate::format::record::{BackupRecord, BucketRow, LeaseChanges, RevisionRecord};
+use crate::format::record::{BackupRecord, BucketRow, MetadataChanges, RevisionRecord};
+use crate::format::rows::MetadataRows;
 use crate::limits::PREFETCH_SEGMENTS;
+use crate::safeguard::Safeguard;
 use crate::{Error, Result, Timestamp};
 use futures_util::{StreamExt, stream};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use serde::de::IgnoredAny;
+use std::ops::RangeInclusive;
 
-/// The number of backup segments after the restore point that are searched for the TTLs of leases.
-const LEASE_LOOKAHEAD_SEGMENTS: usize = 3;
+/// Metadata is polled, so its changes can follow later revisions. This many segments after the restore point are
+/// searched for them: at least the first number, and then until a later poll.
+const LOOKAHEAD_SEGMENTS: RangeInclusive<usize> = 3..=64;
 
 pub(crate) enum ReplayedBackupItem<'a> {
     /// A key-value pair of any bbolt bucket except `key`. These are replayed first.
     Row(&'a BucketRow),
     /// A key-value pair of the `key` bucket. These are replayed in revision order.
     Version(KeyVersion<'a>),
-    Leases(&'a LeaseChanges),
-    /// Lease changes recorded after the restore point. They may supply the TTL of a lease granted before that point.
-    LaterLeases(&'a LeaseChanges),
+    Metadata(&'a MetadataChanges),
+    /// Changes after the restore point. They may supply the TTL of a lease granted before that point.
+    LaterMetadata(&'a MetadataChanges),
 }
 
 pub struct KeyVersion<'a> {
@@ -35,6 +39,17 @@ pub struct KeyVersion<'a> {
     pub fields: KeyValueView<'a>,
     /// When the backup received the revision. A full backup records no times.
     pub time: Option<Timestamp>,
+}
+
+impl ReplayedBackupItem<'_> {
+    /// Brings the users, roles and quotas up to this item.
+    pub(crate) fn update_rows(&self, rows: &mut MetadataRows) {
+        match self {
+            ReplayedBackupItem::Row(row) if row.is_metadata() => rows.set(row),
+            ReplayedBackupItem::Metadata(changes) if !changes.rows.is_empty() => rows.apply(changes),
+            _ => {}
+        }
+    }
 }
 
 impl<'a> KeyVersion<'a> {
@@ -68,22 +83,25 @@ pub(crate) async fn replay(
     let read = |segment: &ListedBackupFile<_>| read_segment(&source.target, timeline, *segment, &source.identities);
     let mut contents = stream::iter(&plan.segments).map(read).buffered(PREFETCH_SEGMENTS);
     let (mut revision, mut bytes) = (plan.full.name.revision, plan.full.size);
-    let (mut is_past, mut lookahead) = (false, 0);
+    let mut is_past = false;
+    let mut lookahead = 0;
+    let required = plan.segments[..plan.required].last();
+    let received = required.map_or(plan.full.name.time, |segment| segment.name.sealed);
+    let mut is_polled = false;
     for (index, segment) in plan.segments.iter().enumerate() {
         progress(bytes);
         bytes += segment.size;
         lookahead += usize::from(is_past && index >= plan.required);
+        if lookahead > *LOOKAHEAD_SEGMENTS.end() || lookahead > *LOOKAHEAD_SEGMENTS.start() && is_polled {
+            break;
+        }
+        is_polled |= index >= plan.required && segment.name.synced >= received;
         let records = match contents.next().await {
-            Some(Ok(records)) if lookahead <= LEASE_LOOKAHEAD_SEGMENTS => records,
+            Some(Ok(records)) => records,
             Some(Err(error)) if index < plan.required || !matches!(error, Error::Damaged { .. }) => return Err(error),
             _ => break,
         };
         let path = segment.name.path(timeline);
-        let is_later = |changes: &LeaseChanges| {
-            plan.goal
-                .compare(segment.name.sequence, Timestamp(changes.time))
-                .is_gt()
-        };
         for record in &records {
             match record {
                 BackupRecord::Revision(record) if record.revision > plan.summary.revision => is_past = true,
@@ -92,11 +110,23 @@ pub(crate) async fn replay(
                     revision = record.revision;
                     replay_revision(&path, record, &mut visit)?;
                 }
-                BackupRecord::Leases(changes) if is_past || is_later(changes) => {
-                    is_past = true;
-                    visit(ReplayedBackupItem::LaterLeases(changes))?;
+                BackupRecord::Metadata(changes) => {
+                    let is_later = plan
+                        .goal
+                        .compare(segment.name.sequence, Timestamp(changes.time))
+                        .is_gt();
+                    is_past |= is_later;
+                    let is_included = match changes.revision {
+                        0 => !is_past,
+                        _ if !Safeguard::ChangeRevisions.is_enabled() => !is_past,
+                        at => at < plan.summary.revision || at == plan.summary.revision && !is_later,
+                    };
+                    if is_included {
+                        visit(ReplayedBackupItem::Metadata(changes))?;
+                    } else {
+                        visit(ReplayedBackupItem::LaterMetadata(changes))?;
+                    }
                 }
-                BackupRecord::Leases(changes) => visit(ReplayedBackupItem::Leases(changes))?,
                 BackupRecord::Revision(_) | BackupRecord::Row(_) => {}
             }
         }

@@ -8,7 +8,8 @@ use super::plan::RestorePlan;
 use crate::catalog::periods::ClockPeriod;
 use crate::catalog::{self, BackupTimeline};
 use crate::format::name::{PeriodStart, timeline_number};
-use crate::{Error, Result, Timestamp};
+use crate::format::rows::RowDigests;
+use crate::{Error, Recipients, Result, Timestamp};
 
 pub(crate) struct Selection {
     pub timeline: BackupTimeline,
@@ -185,7 +186,7 @@ async fn check_agreement(
     let (timeline, mut meanings, mut previous) = (&timelines[first], Vec::new(), None);
     for (_, goal) in candidates {
         match state_at(source, timeline, goal).await {
-            Ok(state) => match previous.replace(state) {
+            Ok(state) => match previous.replace(state.clone()) {
                 Some(other) if other == state => {}
                 Some(other) if other.0 == state.0 => meanings.push("that revision with other users".to_string()),
                 _ => meanings.push(format!("revision {} of timeline {}", state.0, timeline.id)),
@@ -206,10 +207,13 @@ async fn check_agreement(
     }
 }
 
-/// The revision of a goal, and the count of auth changes before it if a full backup has those.
-async fn state_at(source: &SourceBackup, timeline: &BackupTimeline, goal: &Goal) -> Result<(i64, Option<u64>)> {
+/// The revision of a goal, and the digests of its users, roles and quotas if they are whole.
+async fn state_at(source: &SourceBackup, timeline: &BackupTimeline, goal: &Goal) -> Result<(i64, Option<RowDigests>)> {
     let plan = RestorePlan::new(source, timeline, goal.clone()).await?;
-    let auth_changes = plan.full.metadata(&source.target, &timeline.id).await?.auth_changes;
+    let (_, rows) = source.digests(&plan, &Recipients::default()).await?;
     let is_whole = plan.last_whole_moment(source).await?.is_none();
-    Ok((plan.summary.revision, is_whole.then_some(auth_changes)))
+    Ok((
+        plan.summary.revision,
+        is_whole.then(|| rows.digests(&Recipients::default())),
+    ))
 }

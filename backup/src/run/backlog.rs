@@ -1,7 +1,8 @@
 //! The revisions that are written while a member's keys are being read.
 //!
 //! Reading a large store takes a while, and a compaction in that time removes both the revision that is being read and
-//! those that the backup needs next. So a watch collects the later revisions meanwhile, with the versions they replace.
+//! those that the backup needs next. So a watch collects the later revisions meanwhile, with the hashes of the versions
+//! that they replace.
 
 use super::cluster::Member;
 use super::journal::{Change, Interruption, Journal};
@@ -9,14 +10,14 @@ use super::progress::logged;
 use super::session::BackupUploadSession;
 use crate::format::digest::KeysDigest;
 use crate::limits::{BACKLOG_BYTES, STALL_TIMEOUT};
-use crate::{Error, Result};
+use crate::{Error, Recipients, Result};
 use bytes::Bytes;
 use prost::Message;
+use ringd_client::proto::WatchCreateRequest;
 use ringd_client::proto::event::EventType;
-use ringd_client::proto::{KeyValue, WatchCreateRequest};
 use ringd_state_machine::state::standby::covers;
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::debug;
@@ -24,29 +25,48 @@ use tracing::debug;
 pub(crate) struct Backlog {
     /// The backlog starts after this revision.
     pub revision: i64,
-    /// Whole revisions only.
-    entries: RefCell<Vec<BacklogEntry>>,
+    /// The hashes depend on these.
+    pub recipients: Recipients,
+    /// The changes are kept up to this size, in whole revisions.
+    bytes_max: usize,
+    changes: RefCell<Vec<Change>>,
+    /// What each key that has changed was at `revision`.
+    replaced: RefCell<HashMap<Bytes, Replaced>>,
+    /// The last revision that `replaced` covers.
+    last_revision: Cell<i64>,
     has_ended: Cell<bool>,
     changed: Notify,
 }
 
-struct BacklogEntry {
-    change: Change,
-    /// `None` for a new key, and if a compaction overtook the watch.
-    replaced: Option<KeyValue>,
+enum Replaced {
+    Version {
+        hash: u64,
+    },
+    Nothing,
+    /// A compaction has overtaken the watch.
+    Unknown,
 }
 
 impl Backlog {
-    pub(crate) fn after(revision: i64) -> Backlog {
+    pub(crate) fn after(revision: i64, recipients: &Recipients) -> Backlog {
         Backlog {
             revision,
-            entries: RefCell::default(),
+            recipients: recipients.clone(),
+            bytes_max: BACKLOG_BYTES,
+            changes: RefCell::default(),
+            replaced: RefCell::default(),
+            last_revision: Cell::new(revision),
             has_ended: Cell::new(false),
             changed: Notify::new(),
         }
     }
 
-    /// Collects revisions until `work` is done. If the watch fails or the backlog is full, `work` goes on without it.
+    /// Keeps only what the keys at its revision need.
+    pub(super) fn without_changes(self) -> Backlog {
+        Backlog { bytes_max: 0, ..self }
+    }
+
+    /// Collects revisions until `work` is done. If the watch fails, `work` goes on without it.
     pub(crate) async fn collect_during<T>(&self, member: &dyn Member, work: impl Future<Output = T>) -> T {
         let collect = async {
             if let Err(error) = self.collect(member).await {
@@ -70,53 +90,55 @@ impl Backlog {
             ..WatchCreateRequest::from_key([0])
         };
         let mut watch = member.watch(request).await?;
-        let (mut fragments, mut bytes) = (Vec::new(), 0);
-        while bytes < BACKLOG_BYTES {
+        let hasher = KeysDigest::new(&self.recipients);
+        let mut fragments = Vec::new();
+        let mut bytes = 0;
+        let mut has_space = self.bytes_max > 0;
+        let mut last_revision = self.revision;
+        loop {
             let response = watch.next().await?;
             if response.compact_revision > 0 {
-                break;
+                return Ok(());
             }
             for mut event in response.events {
-                bytes += event.encoded_len() + size_of::<BacklogEntry>();
+                bytes += event.encoded_len() + size_of::<Change>();
                 let is_delete = event.r#type() == EventType::Delete;
                 let pair = (event.kv.take()).ok_or_else(|| Error::Cluster("a watch event has no key".to_string()))?;
-                fragments.push(BacklogEntry {
-                    change: Change { is_delete, pair },
-                    replaced: event.prev_kv,
-                });
+                let replaced = || match &event.prev_kv {
+                    Some(version) => Replaced::Version {
+                        hash: hasher.version_hash(version),
+                    },
+                    None if !is_delete && pair.create_revision > self.revision => Replaced::Nothing,
+                    None => Replaced::Unknown,
+                };
+                // The key is copied, so that it keeps no response in memory.
+                let key = Bytes::copy_from_slice(&pair.key);
+                self.replaced.borrow_mut().entry(key).or_insert_with(replaced);
+                last_revision = pair.mod_revision;
+                fragments.extend(has_space.then_some(Change { is_delete, pair }));
             }
             if !response.fragment {
-                self.entries.borrow_mut().append(&mut fragments);
+                self.changes.borrow_mut().append(&mut fragments);
+                has_space = bytes < self.bytes_max;
+                self.last_revision.set(last_revision);
                 self.changed.notify_waiters();
             }
         }
-        Ok(())
-    }
-
-    fn last_revision(&self) -> i64 {
-        let entries = self.entries.borrow();
-        entries
-            .last()
-            .map_or(self.revision, |entry| entry.change.pair.mod_revision)
     }
 
     /// Adds to `keys` the versions at `self.revision` under `prefixes` that were replaced or deleted up to `last`.
     pub(super) async fn add_replaced(&self, keys: &mut KeysDigest, last: i64, prefixes: &[Bytes]) -> Result<()> {
         let lost = || Error::Cluster(format!("revision {} was compacted while it was read", self.revision));
-        while self.last_revision() < last {
+        while self.last_revision.get() < last {
             if self.has_ended.get() || timeout(STALL_TIMEOUT, self.changed.notified()).await.is_err() {
                 return Err(lost());
             }
         }
-        let entries = self.entries.borrow();
-        let mut changed = HashSet::new();
-        let covered = entries.iter().filter(|entry| covers(prefixes, &entry.change.pair.key));
-        for BacklogEntry { change, replaced } in covered.filter(|entry| changed.insert(&entry.change.pair.key)) {
-            let is_new = !change.is_delete && change.pair.create_revision > self.revision;
+        for (key, replaced) in self.replaced.borrow().iter().filter(|(key, _)| covers(prefixes, key)) {
             match replaced {
-                Some(version) => keys.put(version),
-                None if is_new || keys.contains(&change.pair.key) => {}
-                None => return Err(lost()),
+                Replaced::Version { hash } => keys.put_hash(key, *hash),
+                Replaced::Unknown if !keys.contains(key) => return Err(lost()),
+                Replaced::Unknown | Replaced::Nothing => {}
             }
         }
         Ok(())
@@ -124,7 +146,7 @@ impl Backlog {
 
     /// The collected revisions, each with its changes.
     pub(crate) fn into_revisions(self) -> impl Iterator<Item = (i64, Vec<Change>)> {
-        let mut changes = (self.entries.into_inner().into_iter().map(|entry| entry.change)).peekable();
+        let mut changes = self.changes.into_inner().into_iter().peekable();
         std::iter::from_fn(move || {
             let revision = changes.peek()?.pair.mod_revision;
             let of_revision = std::iter::from_fn(|| changes.next_if(|change| change.pair.mod_revision == revision));

@@ -5,7 +5,7 @@ use crate::format::BackedUpAuthStatus;
 use crate::format::record::BucketRow;
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
-use ringd_client::proto::admin::Fence;
+use ringd_client::proto::admin::{Fence, MetadataChangesResponse, Witness};
 use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
 use std::sync::Arc;
 
@@ -20,6 +20,23 @@ pub trait Member {
     /// A linearizable read of the status. `compact_revision` is the last known compact revision.
     async fn status(&self, compact_revision: i64) -> Result<ClusterStatus>;
     async fn auth_status(&self) -> Result<BackedUpAuthStatus>;
+    /// Whether `auth_status` has found new entries in the cluster's log since the last call.
+    fn take_log_growth(&self) -> bool {
+        true
+    }
+    /// The changes since a witness. They come with the whole state if that is `wanted`, or if the member lacks some of
+    /// them. `None` from etcd.
+    async fn metadata_changes(
+        &self,
+        _after: Option<Witness>,
+        _wanted: bool,
+    ) -> Result<Option<MetadataChangesResponse>> {
+        Ok(None)
+    }
+    /// The rows of the users and roles as etcd's API gives them, without passwords. `None` if there are too many.
+    async fn accounts(&self) -> Result<Option<Vec<BucketRow>>> {
+        Ok(None)
+    }
     /// The fences, and the alarms that stand in for them.
     async fn fences(&self) -> Result<Vec<Fence>>;
     /// Reads up to `limit` keys, from `first` on, as they were at `revision`, or as they are if that is 0. Returns
@@ -36,7 +53,7 @@ pub trait Member {
 
 pub(crate) type Download = LocalBoxFuture<'static, Result<Arc<dyn Database>>>;
 
-/// A watch that does not resume by itself, because each reconnect must prove that the cluster has the same history.
+/// A watch that does not resume by itself, because each reconnect must show that the cluster has the same history.
 #[async_trait(?Send)]
 pub trait Watch {
     /// The next response. A cancellation is an error, unless a compaction caused it.

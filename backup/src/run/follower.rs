@@ -2,10 +2,10 @@
 
 use super::backlog::Backlog;
 use super::cluster::Member;
+use super::continuity::{self, Pace};
 use super::failure_log::FailureLog;
-use super::journal::{Interruption, Journal, Poll, check_poll};
-use super::leases::LeasePoller;
-use super::proof;
+use super::journal::{HistoryPoint, Interruption, Journal, check_poll};
+use super::metadata::{MetadataTracker, Reading};
 use super::reader::{RevisionReader, poll, while_connected};
 use super::session::BackupUploadSession;
 use crate::format::BackupPosition;
@@ -33,11 +33,11 @@ impl<'a> Follower<'a> {
     /// Backs up the cluster's changes until its history no longer continues the backup, and returns the reason.
     pub(super) async fn run(&self) -> String {
         let context = self.session.context;
-        let mut leases = LeasePoller::default();
+        let mut metadata = MetadataTracker::default();
         // The two logs are limited separately, so that connection errors cannot hide a rejected password.
         let (mut rejections, mut failures) = (FailureLog::default(), FailureLog::default());
         loop {
-            let Err(interruption) = self.follow_member(&mut leases).await;
+            let Err(interruption) = self.follow_member(&mut metadata).await;
             if self.session.state().link.is_some() {
                 (rejections, failures) = Default::default();
             }
@@ -68,7 +68,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    async fn follow_member(&self, leases: &mut LeasePoller) -> Result<Infallible, Interruption> {
+    async fn follow_member(&self, metadata: &mut MetadataTracker) -> Result<Infallible, Interruption> {
         let member = self.session.context.connect()?;
         let follow = async {
             self.session
@@ -77,67 +77,94 @@ impl<'a> Follower<'a> {
                 .fences
                 .poll(&*member, &[], |_| false)
                 .await?;
-            let journal = self.attach(&*member).await?;
+            let journal = self.attach(&*member, metadata).await?;
             tokio::select! {
                 biased;
-                result = self.poll_repeatedly(journal, &*member, leases) => result,
+                result = self.poll_repeatedly(journal, &*member, metadata) => result,
                 result = self.receive(journal, &*member) => result,
             }
         };
         // Calls reconnect unnoticed, but a stream ends with its connection. So every response comes from the process
-        // that gave the proof.
+        // whose history was checked.
         while_connected(&*member, follow).await?
     }
 
-    /// Starts the timeline at the member's revision, or proves that the member continues it.
-    async fn attach(&self, member: &dyn Member) -> Result<&RefCell<Journal<'a>>, Interruption> {
+    /// Starts the timeline at the member's revision, or checks that the member continues it.
+    async fn attach(
+        &self,
+        member: &dyn Member,
+        metadata: &mut MetadataTracker,
+    ) -> Result<&RefCell<Journal<'a>>, Interruption> {
         let sealed = self.session.state().sealed.clone();
-        let (journal, backlog, poll) = match sealed {
-            Some(sealed) => self.continue_timeline(member, sealed.position).await?,
-            None => self.start_timeline(member).await?,
+        let (journal, backlog, reading) = match sealed {
+            Some(sealed) => self.continue_timeline(member, metadata, sealed.position).await?,
+            None => self.start_timeline(member, metadata).await?,
         };
         // This poll follows the reading of the keys, so that a change of users in that time precedes the backlog.
-        check_poll(journal.borrow().position(), &poll)?;
-        journal.borrow_mut().observe(poll);
+        let before = journal.borrow().end();
+        self.record(&mut journal.borrow_mut(), metadata, reading, before);
         backlog.append_to(&mut journal.borrow_mut(), self.session)?;
         Ok(journal)
     }
 
-    async fn start_timeline(&self, member: &dyn Member) -> Result<(&RefCell<Journal<'a>>, Backlog, Poll)> {
-        let (session, first) = (self.session, poll(member, 0).await?);
-        let backlog = Backlog::after(first.status.revision);
+    /// Records a reading that began when the journal ended at `before`.
+    fn record(
+        &self,
+        journal: &mut Journal<'_>,
+        metadata: &mut MetadataTracker,
+        reading: Reading,
+        before: HistoryPoint,
+    ) {
+        let poll = reading.poll;
+        metadata.record(journal, reading, &self.session.context.options.recipients);
+        journal.set_witnessed(before);
+        journal.observe(poll);
+    }
+
+    async fn start_timeline(
+        &self,
+        member: &dyn Member,
+        metadata: &MetadataTracker,
+    ) -> Result<(&RefCell<Journal<'a>>, Backlog, Reading), Interruption> {
+        let session = self.session;
+        let first = poll(member, 0).await?;
+        let backlog = Backlog::after(first.status.revision, &session.context.options.recipients);
+        let position = Journal::first_position(session, &first);
         let read = async {
-            let keys = proof::read_keys(member, &backlog, &session.context.options.recipients, &[]).await?;
-            Ok::<_, Error>((keys, poll(member, first.status.compact_revision).await?))
+            let keys = continuity::read_keys(member, &backlog, &[], Pace::Unlimited).await?;
+            Ok::<_, Error>((keys, metadata.read(member, &position, true).await?))
         };
         let (keys, last) = backlog.collect_during(member, read).await?;
+        check_poll(&position, &last.poll)?;
         info!(
             timeline = session.timeline,
             revision = backlog.revision,
             "starting a timeline"
         );
-        let journal = self.journal.get_or_init(|| Journal::start(session, first, keys).into());
-        Ok((journal, backlog, last))
+        let start = || Journal::start(session, position, first, keys).into();
+        Ok((self.journal.get_or_init(start), backlog, last))
     }
 
     async fn continue_timeline(
         &self,
         member: &dyn Member,
+        metadata: &MetadataTracker,
         position: BackupPosition,
-    ) -> Result<(&RefCell<Journal<'a>>, Backlog, Poll), Interruption> {
-        let (session, backlog) = (self.session, Backlog::after(position.revision));
-        let prove = async {
-            let first = poll(member, position.compact_revision).await?;
-            let proof = proof::prove(session, member, &position, &first, &backlog).await?;
-            Ok::<_, Interruption>((first, proof, poll(member, first.status.compact_revision).await?))
+    ) -> Result<(&RefCell<Journal<'a>>, Backlog, Reading), Interruption> {
+        let session = self.session;
+        let backlog = Backlog::after(position.revision, &session.context.options.recipients);
+        let tail = self.journal.get().and_then(|journal| journal.borrow().tail());
+        let check = continuity::check(session, member, metadata, &position, tail, &backlog);
+        let checked = backlog.collect_during(member, check).await?;
+        let resume = |keys| Journal::resume(session, position, keys).into();
+        let journal = match checked.keys {
+            Some(keys) => self.journal.get_or_init(|| resume(keys)),
+            None => self.journal.get().expect("only a journal has a tail"),
         };
-        let (first, proof, last) = backlog.collect_during(member, prove).await?;
-        let journal = (self.journal).get_or_init(|| Journal::resume(session, position, proof.keys).into());
-        if !proof.has_same_users {
-            journal.borrow_mut().record_auth_change(first.auth);
+        if checked.has_unknown_users {
+            journal.borrow_mut().count_auth_change();
         }
-        journal.borrow_mut().observe(first);
-        Ok((journal, backlog, last))
+        Ok((journal, backlog, checked.reading))
     }
 
     /// Keeps a watch of all keys open while the upload queue has space.
@@ -167,7 +194,7 @@ impl<'a> Follower<'a> {
         &self,
         journal: &RefCell<Journal<'a>>,
         member: &dyn Member,
-        leases: &mut LeasePoller,
+        metadata: &mut MetadataTracker,
     ) -> Result<Infallible, Interruption> {
         let (session, context) = (self.session, self.session.context);
         let interval = POLL_INTERVAL.min(context.options.flush_interval);
@@ -176,11 +203,13 @@ impl<'a> Follower<'a> {
             // A full queue takes no more segments. The idle watch still shows whether the member is the same.
             session.wait_until(|state| !state.is_queue_full()).await;
             let received = journal.borrow().position().clone();
-            let poll = poll(member, received.compact_revision).await?;
+            let before = journal.borrow().end();
+            let reading = metadata.read(member, &received, false).await?;
+            let poll = reading.poll;
             check_poll(&received, &poll)?;
-            journal.borrow_mut().observe(poll);
+            self.record(&mut journal.borrow_mut(), metadata, reading, before);
             context.metrics.fences.poll(member, &[], |_| false).await?;
-            leases.poll(journal, member).await;
+            metadata.poll_leases(journal, member).await;
             let is_wanted = (session.state().wanted_sync).take_if(|wanted| journal.borrow().is_synced_at(*wanted));
             if poll.started + interval / 2 >= next_flush || is_wanted.is_some() {
                 next_flush = poll.started + context.options.flush_interval;

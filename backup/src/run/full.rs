@@ -8,6 +8,7 @@ use crate::format::FullBackupMetadata;
 use crate::format::name::FullBackupName;
 use crate::format::object::BackupFileEncoder;
 use crate::{Error, Result, catalog};
+use std::cell::Cell;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -48,7 +49,17 @@ pub(super) async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result
         time: taken.time,
     };
     let path = name.path(&session.timeline);
-    let attempt = async |progress: &StepProgress| upload(session, &path, &snapshot, &metadata, progress).await;
+    let is_repeated = Cell::new(false);
+    let attempt = async |progress: &StepProgress| {
+        // An attempt that seemed to fail may have stored the object, which a target need not let anybody replace.
+        if is_repeated.replace(true) {
+            let listing = context.target.list(&session.timeline).await?;
+            if let Some((_, size)) = listing.iter().find(|(listed, _)| *listed == path) {
+                return Ok(*size as usize);
+            }
+        }
+        upload(session, &path, &snapshot, &metadata, progress).await
+    };
     let bytes = context
         .retry(async || logged("storing a full backup", &attempt).await)
         .await?;
@@ -87,7 +98,7 @@ async fn read_back(session: &BackupUploadSession<'_>, name: FullBackupName) -> R
 
 /// Waits until the follower has caught up with a poll after `taken`. If its link has held since before the snapshot,
 /// the snapshot has the timeline's history, and its time is in the current clock period.
-async fn confirm(session: &BackupUploadSession<'_>, link: u64, taken: Instant) -> Result<()> {
+pub(super) async fn confirm(session: &BackupUploadSession<'_>, link: u64, taken: Instant) -> Result<()> {
     let is_synced = |state: &BackupUploadState| state.sealed.as_ref().is_some_and(|sealed| sealed.is_synced_at(taken));
     session.state().wanted_sync = Some(taken);
     session

@@ -9,12 +9,15 @@ use super::session::{BackupUploadSession, SealedPosition};
 use crate::format::digest::KeysDigest;
 use crate::format::name::{NOT_SYNCED, PeriodStart, SegmentName};
 use crate::format::object::BackupFileEncoder;
-use crate::format::record::{BackupBlockBuilder, BackupRecord, LeaseChanges, PutOrTombstone, RevisionRecord};
+use crate::format::record::{BackupBlockBuilder, BackupRecord, MetadataChanges, PutOrTombstone, RevisionRecord};
+use crate::format::rows::RowDigests;
 use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::BLOCK_BYTES;
 use crate::{Error, Timestamp};
 use prost::Message;
 use ringd_client::proto::KeyValue;
+use ringd_client::proto::admin::Witness;
+use std::collections::HashSet;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -46,6 +49,13 @@ pub(crate) struct Change {
     pub pair: KeyValue,
 }
 
+/// A revision, and the sum of the hashes of the changes up to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HistoryPoint {
+    pub revision: i64,
+    pub sum: u64,
+}
+
 pub(crate) struct Journal<'a> {
     session: &'a BackupUploadSession<'a>,
     /// The end of the segment being filled. Its digest of the keys is brought up to date when that is sealed.
@@ -54,6 +64,12 @@ pub(crate) struct Journal<'a> {
     synced_at: Option<Instant>,
     block: BackupBlockBuilder,
     keys: KeysDigest,
+    /// The sum of the hashes of all changes that this process has appended.
+    history: u64,
+    /// Where the history ended when the last witness was requested. The witness vouches for it up to there.
+    witnessed: Option<HistoryPoint>,
+    /// The leases that the revisions since the last poll have named.
+    named_leases: HashSet<i64>,
     /// A poll that the watch has not caught up with yet.
     pending: Option<Poll>,
     /// The last reading of the clock, which is in the timeline's last clock period.
@@ -83,16 +99,25 @@ pub(crate) fn check_poll(position: &BackupPosition, poll: &Poll) -> Result<(), I
 }
 
 impl<'a> Journal<'a> {
-    /// Starts a timeline at the revision of `poll`, where the cluster has `keys`.
-    pub(super) fn start(session: &'a BackupUploadSession<'a>, poll: Poll, keys: KeysDigest) -> Journal<'a> {
-        let position = BackupPosition {
+    /// The position of a timeline that starts at the revision of `poll`.
+    pub(super) fn first_position(session: &BackupUploadSession<'_>, poll: &Poll) -> BackupPosition {
+        BackupPosition {
             cluster_id: poll.status.cluster_id,
             revision: poll.status.revision,
             auth: Some(poll.auth),
             recipients: session.context.options.recipients.fingerprint(),
             origin: session.origin(),
             ..Default::default()
-        };
+        }
+    }
+
+    /// Starts a timeline at its first position, where the cluster has `keys`.
+    pub(super) fn start(
+        session: &'a BackupUploadSession<'a>,
+        position: BackupPosition,
+        poll: Poll,
+        keys: KeysDigest,
+    ) -> Journal<'a> {
         let mut journal = Journal::new(session, position, keys);
         journal.pending = Some(poll);
         journal.settle();
@@ -120,6 +145,9 @@ impl<'a> Journal<'a> {
             synced_at: None,
             block: BackupBlockBuilder::default(),
             keys,
+            history: 0,
+            witnessed: None,
+            named_leases: HashSet::new(),
             pending: None,
             clock: session.context.clock.read(),
         }
@@ -145,21 +173,47 @@ impl<'a> Journal<'a> {
         self.seal();
     }
 
-    /// Records a poll that has passed [`check_poll`].
+    /// Records a poll that has passed [`check_poll`], once its metadata changes are appended.
     pub(super) fn observe(&mut self, poll: Poll) {
         self.session.context.metrics.cluster_revision.set(poll.status.revision);
-        if self.position.auth != Some(poll.auth) {
-            self.record_auth_change(poll.auth);
-        }
         self.pending.get_or_insert(poll);
         self.settle();
     }
 
-    /// Records that users or roles may have changed since the last poll, so that no later moment counts as whole
-    /// without a new full backup.
-    pub(super) fn record_auth_change(&mut self, auth: BackedUpAuthStatus) {
-        self.seal();
+    pub(super) fn end(&self) -> HistoryPoint {
+        HistoryPoint {
+            revision: self.position.revision,
+            sum: self.history,
+        }
+    }
+
+    /// The part of the history that the last witness does not vouch for: its start and its end.
+    pub(super) fn tail(&self) -> Option<(HistoryPoint, HistoryPoint)> {
+        Some((self.witnessed?, self.end()))
+    }
+
+    /// Notes that the last witness was requested when the history ended at `point`.
+    pub(super) fn set_witnessed(&mut self, point: HistoryPoint) {
+        self.witnessed = self.position.last_witness.map(|_| point);
+    }
+
+    pub(super) fn set_witness(&mut self, witness: Option<Witness>) {
+        self.position.last_witness = witness.map(|witness| (witness.index, witness.request_id));
+    }
+
+    pub(super) fn set_accounts(&mut self, auth: BackedUpAuthStatus, digests: Option<RowDigests>) {
         self.position.auth = Some(auth);
+        self.position.rows = digests;
+    }
+
+    pub(super) fn take_named_leases(&mut self) -> HashSet<i64> {
+        std::mem::take(&mut self.named_leases)
+    }
+
+    /// Records a change since the last poll that the segments do not show exactly, so that no later moment counts as
+    /// whole without a new full backup.
+    pub(super) fn count_auth_change(&mut self) {
+        self.seal();
         self.position.auth_changes += 1;
         self.queue_segment(self.position.synced, self.clock.time);
     }
@@ -190,24 +244,32 @@ impl<'a> Journal<'a> {
 
     /// Updates the digest, and returns the change as etcd stores it. A stored tombstone has only its key.
     fn apply(&mut self, Change { is_delete, mut pair }: Change) -> PutOrTombstone {
-        if is_delete {
+        let hash = if is_delete {
+            let hash = self.keys.version_hash(&pair);
             self.keys.delete(&pair.key);
             pair = KeyValue {
                 key: pair.key,
                 ..Default::default()
             };
+            hash
         } else {
-            self.keys.put(&pair);
-        }
+            self.named_leases.extend((pair.lease != 0).then_some(pair.lease));
+            self.keys.put(&pair)
+        };
+        self.history = self.history.wrapping_add(hash);
         PutOrTombstone {
             tombstone: is_delete,
             key_value: pair.encode_to_vec().into(),
         }
     }
 
-    pub(super) fn append_leases(&mut self, changes: LeaseChanges) {
-        let time = self.now().0;
-        self.block.push(BackupRecord::Leases(LeaseChanges { time, ..changes }));
+    /// Appends changes that the cluster had made by `instant`, if there are any.
+    pub(super) fn append_metadata(&mut self, mut changes: MetadataChanges, instant: Instant) {
+        let has_leases = changes.is_complete || !changes.granted.is_empty() || !changes.ended.is_empty();
+        if has_leases || !changes.rows.is_empty() {
+            changes.time = self.now().min(self.clock.time_at(instant)).0;
+            self.block.push(BackupRecord::Metadata(changes));
+        }
     }
 
     /// Queues the open backup segment for upload. If it is empty, only the head is updated.

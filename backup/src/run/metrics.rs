@@ -1,6 +1,7 @@
 //! The metrics of the backup process, and their HTTP endpoint.
 
 use super::fences::FenceMonitor;
+use crate::format::LastProof;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_REQUEST_BYTES, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 /// How long one connection to the metrics listener may take.
@@ -26,6 +27,7 @@ struct Moments {
     newest_full: Option<Instant>,
     /// When the current timeline replaced another one.
     last_break: Option<Instant>,
+    last_proof: Option<LastProof>,
 }
 
 #[derive(Default)]
@@ -36,7 +38,7 @@ pub(crate) struct Metrics {
     pub cluster_up: MetricValue,
     pub target_up: MetricValue,
     /// Whether this process has written to the current timeline, and has read its full backup back.
-    pub is_proven: MetricValue,
+    pub is_read_back: MetricValue,
     pub queued_bytes: MetricValue,
     pub written_bytes: MetricValue,
     pub cluster_errors: MetricValue,
@@ -44,6 +46,9 @@ pub(crate) struct Metrics {
     pub full_backups: MetricValue,
     pub full_backup_errors: MetricValue,
     pub timeline_breaks: MetricValue,
+    pub refused_deletions: MetricValue,
+    pub proofs: MetricValue,
+    pub proof_requested: Notify,
 }
 
 impl MetricValue {
@@ -88,12 +93,20 @@ impl Metrics {
         self.moments().last_break = instant;
     }
 
+    pub(crate) fn last_proof(&self) -> Option<LastProof> {
+        self.moments().last_proof
+    }
+
+    pub(super) fn set_last_proof(&self, proof: LastProof) {
+        self.moments().last_proof = Some(proof);
+    }
+
     /// Fails with the reason why the backup is not ready.
     pub(super) fn readiness(&self) -> Result<(), &'static str> {
         let conditions = [
             (&self.target_up, "the backup target does not work"),
             (&self.cluster_up, "no member is being followed"),
-            (&self.is_proven, "no full backup has been written and read back yet"),
+            (&self.is_read_back, "no full backup has been written and read back yet"),
         ];
         let unmet = conditions.into_iter().find(|(value, _)| value.get() == 0);
         unmet.map_or(Ok(()), |(_, obstacle)| Err(obstacle))
@@ -105,6 +118,7 @@ impl Metrics {
             restorable,
             newest_full,
             last_break,
+            last_proof,
         } = *self.moments();
         let age =
             |since: Option<Instant>| since.map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
@@ -112,8 +126,15 @@ impl Metrics {
             self.fences.limit(restorable.map(|moment| moment.0)),
             restorable.map_or(0, |moment| moment.1),
         );
+        let passed = last_proof
+            .and_then(|proof| proof.passed)
+            .map_or(0, |time| time.0 / 1_000_000);
+        let flag = |is_set: fn(LastProof) -> bool| u8::from(last_proof.is_some_and(is_set)).to_string();
         #[rustfmt::skip]
         let moments = [
+            ("last_proof_timestamp_seconds", passed.to_string(), "When a proof last passed, as a Unix time; or 0."),
+            ("proof_failed", flag(|proof| proof.has_failed), "Whether the last proof failed."),
+            ("proof_partial", flag(|proof| proof.is_partial), "Whether the last proof lacked the private key."),
             ("age_seconds", age(restorable_at), "Time since the last moment that can be restored whole."),
             ("full_age_seconds", age(newest_full), "Time since the newest full backup."),
             ("break_age_seconds", age(last_break), "Running time since a timeline last ended."),
@@ -131,6 +152,8 @@ impl Metrics {
             ("full_backups_total", &self.full_backups, "Full backups stored."),
             ("full_backup_errors_total", &self.full_backup_errors, "Failed attempts to read a snapshot."),
             ("timeline_breaks_total", &self.timeline_breaks, "Timelines ended by a compaction or a restore."),
+            ("refused_deletions_total", &self.refused_deletions, "Times that the target kept expired objects."),
+            ("proofs_total", &self.proofs, "Proofs that have passed or failed."),
         ];
         let values = values.map(|(name, value, help)| (name, value.get().to_string(), help));
         let metrics = moments.into_iter().chain(values).chain([self.fences.metric()]);
@@ -150,6 +173,8 @@ pub(crate) struct StatusPages {
     pub metrics: String,
     /// Whether the process is ready, or why not. `None` if it has no such probe.
     pub readiness: Option<Result<(), &'static str>>,
+    /// The metrics of a backup, which takes requests for a proof.
+    pub backup: Option<Arc<Metrics>>,
 }
 
 /// Serves what `render` returns as `/metrics` and `/readyz`, in the background.
@@ -180,16 +205,29 @@ pub(crate) async fn serve(
 }
 
 async fn respond(mut socket: TcpStream, render: impl Fn() -> StatusPages) -> std::io::Result<()> {
+    let is_local = socket.peer_addr()?.ip().to_canonical().is_loopback();
     let mut lines = BufReader::new((&mut socket).take(METRICS_REQUEST_BYTES)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-    let is_for = |path| request.split([' ', '?']).take(2).eq(["GET", path]);
+    let is_call = |method, path| request.split([' ', '?']).take(2).eq([method, path]);
+    let is_for = |path| is_call("GET", path);
     let pages = render();
     let (status, body) = match pages.readiness.filter(|_| is_for("/readyz")) {
         Some(Ok(())) => ("200 OK", "ok\n".to_string()),
         Some(Err(obstacle)) => ("503 Service Unavailable", format!("{obstacle}; see the log\n")),
         None if is_for("/metrics") => ("200 OK", pages.metrics),
-        None => ("404 Not Found", "no such endpoint; try GET /metrics\n".to_string()),
+        None => match pages.backup.filter(|_| is_call("POST", "/proof")) {
+            // A proof reads the whole cluster and target, and this port has no authentication.
+            Some(_) if !is_local => (
+                "403 Forbidden",
+                "request a proof from the loopback address\n".to_string(),
+            ),
+            Some(backup) => {
+                backup.proof_requested.notify_one();
+                ("202 Accepted", "a proof follows; see the log\n".to_string())
+            }
+            None => ("404 Not Found", "no such endpoint; try GET /metrics\n".to_string()),
+        },
     };
     let headers = "Content-Type: text/plain; version=0.0.4\r\nConnection: close";
     let response = format!(

@@ -1,18 +1,20 @@
 //! `ringctl backup run`: follows a cluster and stores its history.
 //!
-//! Three tasks on one thread share a [`BackupUploadSession`], which backs up one timeline (an unbroken cluster
-//! history). The follower task turns watch events into backup segments, the uploader stores them, and the scheduler
-//! takes full backups and applies retention. A full backup therefore never delays the segments, and slow backup storage
-//! never stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the
-//! session ends and the next one starts a new timeline.
+//! Four tasks on one thread share a [`BackupUploadSession`], which backs up one timeline (an unbroken cluster
+//! history). The follower task turns watch events into backup segments, the uploader stores them, the scheduler takes
+//! full backups and applies retention, and the proof restores the result. A full backup therefore never delays the
+//! segments, and slow backup storage never stalls a gRPC stream from the cluster. When the cluster's history no longer
+//! continues the timeline, the session ends and the next one starts a new timeline.
 //!
 //! The tasks reach the cluster, the target and the wall clock only through [`BackupContext`], so that the
 //! simulation can replace all three.
 
 pub(crate) mod backlog;
+mod claim;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod continuity;
 pub(crate) mod failure_log;
 pub(crate) mod fences;
 mod follower;
@@ -20,10 +22,12 @@ mod full;
 pub(crate) mod grpc;
 pub(crate) mod journal;
 mod leases;
+mod metadata;
 pub(crate) mod metrics;
 mod owner;
+mod passwords;
 pub(crate) mod progress;
-pub(crate) mod proof;
+mod proof;
 pub(crate) mod reader;
 mod retention;
 mod scheduler;
@@ -33,7 +37,7 @@ pub(crate) mod spool;
 mod startup;
 mod uploader;
 
-use crate::{BackupTarget, Error, Recipients, Result, Timestamp};
+use crate::{BackupTarget, Error, Identities, Recipients, Result, Timestamp};
 use clock::Clock;
 use follower::Follower;
 use grpc::GrpcConnection;
@@ -54,6 +58,7 @@ pub struct Options {
     /// The longest time that a revision waits before it is stored.
     pub flush_interval: Duration,
     pub full_interval: Duration,
+    pub proof_interval: Duration,
     /// How long each point in time stays restorable. `None` keeps everything.
     pub retention: Option<Duration>,
     /// How long the last state of a timeline is kept after the next timeline has started. `None` keeps it.
@@ -64,6 +69,8 @@ pub struct Options {
     /// have again, it permits only one takeover, so settings that are copied later permit none.
     pub replaced_timeline: Option<String>,
     pub recipients: Recipients,
+    /// The private keys with which the proof decrypts the backup, if any.
+    pub identities: Identities,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,
     pub metrics_address: Option<SocketAddr>,
@@ -80,6 +87,7 @@ pub async fn run(client: Client, target: BackupTarget, options: Options, stop: i
         let render = move || StatusPages {
             metrics: metrics.render(),
             readiness: Some(metrics.readiness()),
+            backup: Some(metrics.clone()),
         };
         metrics::serve(address, render).await?;
     }
@@ -122,6 +130,7 @@ async fn run_session(
         () = &mut stop => None,
         result = &mut uploads => return result.map(|()| None),
         error = scheduler::run(session) => return Err(error),
+        never = proof::run(session) => match never {},
         // The follower is last, because under load it is always ready and would use up the runtime's budget.
         reason = follower.run() => Some(reason),
     };

@@ -7,10 +7,11 @@
 //! while that cluster's backup happens to be down.
 
 use super::backlog::Backlog;
+use super::continuity::{self, Pace};
 use super::failure_log::FailureLog;
 use super::reader::{poll, while_connected};
+use super::scheduler;
 use super::session::BackupContext;
-use super::{proof, scheduler};
 use crate::catalog::{self, BackupTimeline, newest_position};
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY};
@@ -95,11 +96,11 @@ async fn compare_member(context: &BackupContext, end: &BackupPosition) -> Result
     if time_until_abandoned(context, end).is_zero() {
         return Ok(Cluster::Same);
     }
-    if proof::check_history(end, &first).is_err() {
+    if continuity::check_history(end, &first).is_err() {
         return Ok(Cluster::Diverged);
     }
-    let backlog = Backlog::after(end.revision);
-    let read = proof::read_keys(&*member, &backlog, &context.options.recipients, &[]);
+    let backlog = Backlog::after(end.revision, &context.options.recipients).without_changes();
+    let read = continuity::read_keys(&*member, &backlog, &[], Pace::Unlimited);
     let read = while_connected(&*member, backlog.collect_during(&*member, read));
     let keys = read.await??.value();
     if end.keys.as_ref().is_some_and(|stored| *stored != keys) {

@@ -1,174 +1,205 @@
-//! Proves, on each new connection, that a member has the history that the timeline ends with.
+//! Proves that the backup restores: replays its latest moment from the target, and compares it with the cluster at that
+//! revision.
 //!
-//! A restored cluster can have the old ID, term and auth revision, a higher revision, and even the same last write. So
-//! the proof compares contents: every key at the timeline's last revision, and the users and roles.
+//! The keys are compared by their values, revisions, versions and leases, and on ringd the users, roles and quotas too.
+//! Without the private key, the proof verifies the checksums of all objects that the restore needs, and compares the
+//! cluster with the digest of the keys that they were written with.
 
 use super::backlog::Backlog;
 use super::cluster::Member;
-use super::journal::{Interruption, Poll, check_poll};
-use super::session::BackupUploadSession;
-use super::snapshot::Snapshot;
-use crate::format::BackupPosition;
+use super::continuity::{Pace, read_keys};
+use super::full::confirm;
+use super::metadata::rows_of;
+use super::reader::while_connected;
+use super::session::{BackupUploadSession, BackupUploadState};
+use crate::catalog::{self, BackupTimeline};
 use crate::format::digest::KeysDigest;
-use crate::limits::PROOF_PAGE_KEYS_MAX;
-use crate::safeguard::Safeguard;
+use crate::format::object::BackupFileReader;
+use crate::format::rows::{MetadataRows, RowDigests};
+use crate::format::{BackupPosition, LastProof};
+use crate::limits::{FULL_RETRY_DELAY_MAX, PREFETCH_SEGMENTS, TARGET_RETRY_DELAY};
+use crate::restore::plan::RestorePlan;
+use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
 use crate::{Error, Recipients, Result};
-use bytes::Bytes;
-use ringd_client::Code;
-use ringd_state_machine::state::standby::covers;
-use tracing::warn;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{error, info, warn};
 
-/// The keys that prove a cluster's history are read in pages of about this size.
-const PROOF_PAGE_BYTES: usize = 8 << 20;
-/// The keys in the first page, which is read before the size of the values is known.
-const PROOF_PAGE_KEYS_FIRST: usize = 64;
+/// The first proof waits this long, because the cluster has just served all its keys and a snapshot.
+const FIRST_PROOF_DELAY: Duration = Duration::from_secs(600);
 
-/// A member has the timeline's keys.
-pub(crate) struct Proof {
-    pub keys: KeysDigest,
-    /// If false, the users and roles have changed or could not be compared.
-    pub has_same_users: bool,
+/// What a restore gives.
+enum Restored {
+    Contents(Box<(KeysDigest, MetadataRows)>),
+    /// Without the private key: the stored digest of the keys.
+    Digest(Option<String>),
 }
 
-/// Compares the member that returned `poll` with the end of the timeline.
-pub(super) async fn prove(
-    session: &BackupUploadSession<'_>,
-    member: &dyn Member,
-    position: &BackupPosition,
-    poll: &Poll,
-    backlog: &Backlog,
-) -> Result<Proof, Interruption> {
-    check_history(position, poll)?;
-    let keys = read_keys(member, backlog, &session.context.options.recipients, &[]).await?;
-    if position.keys != Some(keys.value()) && Safeguard::KeysProof.is_enabled() {
-        return Err(keys_differ(position.revision));
-    }
-    let has_same_users = position.auth == Some(poll.auth) && has_same_users(session, member, position).await?;
-    Ok(Proof { keys, has_same_users })
-}
-
-/// Fails unless the member that returned `poll` can have the history that follows `position`.
-pub(crate) fn check_history(position: &BackupPosition, poll: &Poll) -> Result<(), Interruption> {
-    let (revision, compact_revision) = (position.revision, poll.status.compact_revision);
-    if compact_revision > revision && poll.status.cluster_id == position.cluster_id {
-        let reason = format!("the cluster was compacted at revision {compact_revision}, after {revision}");
-        return Err(Interruption::Diverged(reason));
-    }
-    check_poll(position, poll)
-}
-
-fn keys_differ(revision: i64) -> Interruption {
-    Interruption::Diverged(format!(
-        "revision {revision} differs from the stored one, as after a restore"
-    ))
-}
-
-/// Compares a member's keys under `prefixes` with a standby cluster's, at the revision that `backlog` follows.
-pub(crate) async fn compare_keys(
-    member: &dyn Member,
-    standby: &dyn Member,
-    backlog: &Backlog,
-    prefixes: &[Bytes],
-) -> Result<(), Interruption> {
-    let (no_recipients, unchanging) = (Recipients::default(), Backlog::after(backlog.revision));
-    let (keys, copied) = tokio::try_join!(
-        read_keys(member, backlog, &no_recipients, prefixes),
-        read_keys(standby, &unchanging, &no_recipients, prefixes),
-    )?;
-    if keys.value() != copied.value() {
-        return Err(keys_differ(backlog.revision));
-    }
-    Ok(())
-}
-
-/// Reads the keys under the sorted `prefixes`, or all keys if there are none, at the revision that `backlog` follows.
-/// The size of the pages follows that of the values.
-///
-/// If that revision is compacted meanwhile, the remaining pages are read as they are now, and the backlog supplies the
-/// versions that have been replaced.
-pub(super) async fn read_keys(
-    member: &dyn Member,
-    backlog: &Backlog,
-    recipients: &Recipients,
-    prefixes: &[Bytes],
-) -> Result<KeysDigest> {
-    let (mut keys, mut limit) = (KeysDigest::new(recipients), PROOF_PAGE_KEYS_FIRST);
-    let mut first = prefixes.first().map_or(vec![0], |prefix| prefix.to_vec());
-    let mut revision = backlog.revision;
+/// Proves the backup whenever that is due or requested.
+pub(super) async fn run(session: &BackupUploadSession<'_>) -> Infallible {
+    let context = session.context;
     loop {
-        let page = match member.page(&first, revision, limit).await {
-            Ok(Some(page)) => page,
-            Ok(None) if revision > 0 && Safeguard::Backlog.is_enabled() => {
-                revision = 0;
-                continue;
-            }
-            Ok(None) => return Err(Error::Cluster("the current revision is compacted".to_string())),
-            Err(Error::Client(error)) if limit > 1 && may_be_too_large(&error) => {
-                limit = limit.div_ceil(16);
-                continue;
-            }
-            Err(error) => return Err(error),
+        let interval = context.options.proof_interval;
+        let last = context.metrics.last_proof();
+        let age = |last: LastProof| {
+            context
+                .clock
+                .age_of(last.runtime)
+                .max(context.clock.read().time.since(last.time))
         };
-        let unchanged = page.kvs.iter().filter(|pair| pair.mod_revision <= backlog.revision);
-        (unchanged.filter(|pair| covers(prefixes, &pair.key))).for_each(|pair| keys.put(pair));
-        let last = page.kvs.last().filter(|_| page.more);
-        let Some(next) = last.and_then(|last| next_key(&last.key, prefixes)) else {
-            if revision == 0 {
-                let header = (page.header).ok_or_else(|| Error::Cluster("a response has no header".to_string()))?;
-                backlog.add_replaced(&mut keys, header.revision, prefixes).await?;
-            }
-            return Ok(keys);
-        };
-        first = next;
-        let bytes: usize = page.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-        let fitting = PROOF_PAGE_BYTES.saturating_mul(page.kvs.len()) / bytes.max(1);
-        limit = fitting.clamp(1, PROOF_PAGE_KEYS_MAX.min(2 * limit));
-    }
-}
-
-/// The first key after `last` that one of the sorted `prefixes` can cover.
-fn next_key(last: &[u8], prefixes: &[Bytes]) -> Option<Vec<u8>> {
-    if covers(prefixes, last) {
-        return Some([last, &[0]].concat());
-    }
-    prefixes
-        .iter()
-        .find(|prefix| prefix[..] > *last)
-        .map(|prefix| prefix.to_vec())
-}
-
-fn may_be_too_large(error: &ringd_client::Error) -> bool {
-    matches!(
-        error.code(),
-        Code::ResourceExhausted | Code::OutOfRange | Code::DeadlineExceeded
-    )
-}
-
-/// Compares the users and roles of a member that has the auth status of `position`.
-async fn has_same_users(
-    session: &BackupUploadSession<'_>,
-    member: &dyn Member,
-    position: &BackupPosition,
-) -> Result<bool, Interruption> {
-    if !position.auth.is_some_and(|auth| auth.has_had_users()) || !Safeguard::UsersProof.is_enabled() {
-        return Ok(true);
-    }
-    let newest = session.state().newest_snapshot.clone();
-    let current = newest.filter(|snapshot| snapshot.auth_changes == position.auth_changes);
-    let Some(stored) = current.and_then(|snapshot| snapshot.users) else {
-        return Ok(false);
-    };
-    let read = async { Snapshot::open(member.snapshot().await?.await?, &session.context.options.recipients).await };
-    match read.await {
-        Ok(snapshot) if snapshot.users == stored => Ok(true),
-        Ok(_) if Some(member.auth_status().await?) != position.auth => Ok(false),
-        Ok(_) => Err(Interruption::Diverged(
-            "users or roles differ from the stored ones, as after a restore".to_string(),
-        )),
-        // The keys are proven, so their backup continues. The users count as changed until the next full backup.
-        Err(error) => {
-            warn!(%error, "failed to read the users and roles from a snapshot; taking a full backup");
-            Ok(false)
+        let delay = last.map_or(interval.min(FIRST_PROOF_DELAY), |last| {
+            interval.saturating_sub(age(last))
+        });
+        let _ = timeout(delay, context.metrics.proof_requested.notified()).await;
+        // A first failure can come from retention, which removes objects while they are read.
+        let mut result = complete(session).await;
+        if result.is_err() {
+            result = complete(session).await;
         }
+        let time = context.clock.read().time;
+        let is_partial = !context.options.recipients.is_empty() && context.options.identities.is_empty();
+        context.metrics.set_last_proof(LastProof {
+            time,
+            runtime: context.clock.runtime(),
+            has_failed: result.is_err(),
+            is_partial,
+            passed: result.is_ok().then_some(time).or(last.and_then(|last| last.passed)),
+        });
+        context.metrics.proofs.add(1);
+        match result {
+            Ok((revision, keys)) if is_partial => warn!(
+                revision,
+                keys, "the proof passed, but only for checksums and digests; pass --identity to decrypt the backup too"
+            ),
+            Ok((revision, keys)) => info!(revision, keys, "the proof passed"),
+            Err(error) => {
+                error!(%error, "the proof failed");
+                // A new full backup does not help if the identity is the wrong one.
+                if !matches!(error, Error::Decryption { .. }) {
+                    session.update(|state| (state.has_damaged_segment, state.base) = (true, None));
+                }
+            }
+        }
+    }
+}
+
+/// Repeats a proof until it passes or fails. Returns its revision and the number of keys.
+async fn complete(session: &BackupUploadSession<'_>) -> Result<(i64, usize)> {
+    let mut retry_in = TARGET_RETRY_DELAY;
+    loop {
+        let is_whole = |state: &BackupUploadState| {
+            let base = state.base.as_ref().zip(state.sealed.as_ref());
+            state.link.is_some() && base.is_some_and(|(base, sealed)| base.has_users_of(&sealed.position))
+        };
+        session.wait_until(is_whole).await;
+        let link = session.state().link.unwrap_or_default();
+        let attempt = async {
+            let member = session.context.connect()?;
+            while_connected(&*member, prove(session, &*member, link)).await?
+        };
+        match attempt.await {
+            Err(error @ (Error::Target { .. } | Error::Client(_) | Error::Cluster(_) | Error::StaleUsers { .. })) => {
+                warn!(%error, ?retry_in, "failed to complete the proof; retrying");
+                sleep(retry_in).await;
+                retry_in = FULL_RETRY_DELAY_MAX.min(2 * retry_in);
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn prove(session: &BackupUploadSession<'_>, member: &dyn Member, link: u64) -> Result<(i64, usize)> {
+    let context = session.context;
+    let recipients = &context.options.recipients;
+    let rows_before = cluster_rows(member, recipients).await?;
+    let started = Instant::now();
+    // The member is the one that the backup follows, and the target has all that it had at the start.
+    confirm(session, link, started).await?;
+    let is_stored = |state: &BackupUploadState| state.stored.as_ref().is_some_and(|end| end.is_synced_at(started));
+    session.wait_until(is_stored).await;
+    let stored = session.state().stored.clone().unwrap_or_default().position.revision;
+
+    let timelines = catalog::load_any(&context.target).await?;
+    let timeline = timelines.iter().find(|timeline| timeline.id == session.timeline);
+    let timeline = timeline.ok_or_else(|| Error::damaged(&session.timeline, "missing"))?;
+    let source = SourceBackup {
+        target: context.target.clone(),
+        identities: context.options.identities.clone(),
+        timeline: None,
+    };
+    let plan = RestorePlan::new(&source, timeline, RestorePoint::Latest).await?;
+    let revision = plan.summary.revision;
+    if revision < stored {
+        let problem = format!("the target ends at revision {revision}, although {stored} was stored");
+        return Err(Error::NotRestorable(problem));
+    }
+    source.check_users(&plan, StaleUsers::Refuse).await?;
+    let rows_after = cluster_rows(member, recipients).await?;
+
+    let backlog = Backlog::after(revision, recipients).without_changes();
+    let keys = backlog.collect_during(member, read_keys(member, &backlog, &[], Pace::Gentle));
+    let (keys, restored) = tokio::try_join!(keys, restore(&source, timeline, &plan, recipients))?;
+    // Rows that have changed meanwhile cannot be compared, because they have no revision.
+    let rows = rows_before.filter(|before| Some(before) == rows_after.as_ref());
+    match difference(&restored, &keys, rows, recipients) {
+        Some(what) => Err(Error::NotRestorable(format!(
+            "at revision {revision}, {what} between the backup and the cluster; `ringctl diff` shows more"
+        ))),
+        None => Ok((revision, keys.count())),
+    }
+}
+
+/// The digests of ringd's users, roles and quotas.
+async fn cluster_rows(member: &dyn Member, recipients: &Recipients) -> Result<Option<RowDigests>> {
+    let state = member
+        .metadata_changes(None, true)
+        .await?
+        .and_then(|response| response.state);
+    Ok(state.map(|state| MetadataRows::from_iter(rows_of(&state)).digests(recipients)))
+}
+
+async fn restore(
+    source: &SourceBackup,
+    timeline: &BackupTimeline,
+    plan: &RestorePlan,
+    recipients: &Recipients,
+) -> Result<Restored> {
+    if recipients.is_empty() || !source.identities.is_empty() {
+        return Ok(Restored::Contents(Box::new(source.digests(plan, recipients).await?)));
+    }
+    plan.full.verify(&source.target, &timeline.id).await?;
+    let positions = stream::iter(&plan.segments).map(async |segment| {
+        let path = segment.name.path(&timeline.id);
+        let (reader, position) = BackupFileReader::open::<BackupPosition>(&source.target, &path, segment.size).await?;
+        reader.verify_checksums().await.map(|()| position)
+    });
+    let digest = |position: &BackupPosition| {
+        position
+            .keys
+            .clone()
+            .filter(|_| position.revision == plan.summary.revision)
+    };
+    let of_head = timeline.head.as_ref().and_then(|head| digest(&head.position));
+    let last = positions
+        .buffered(PREFETCH_SEGMENTS)
+        .try_fold(of_head, async |found, position| Ok(digest(&position).or(found)));
+    Ok(Restored::Digest(last.await?))
+}
+
+fn difference(
+    restored: &Restored,
+    keys: &KeysDigest,
+    rows: Option<RowDigests>,
+    recipients: &Recipients,
+) -> Option<String> {
+    match restored {
+        Restored::Digest(stored) => (*stored != Some(keys.value())).then(|| "the keys differ".to_string()),
+        Restored::Contents(contents) => match contents.0.count_differences(keys) {
+            0 if rows.is_none_or(|rows| rows == contents.1.digests(recipients)) => None,
+            0 => Some("the users, roles or quotas differ".to_string()),
+            count => Some(format!("{count} keys differ")),
+        },
     }
 }

@@ -5,16 +5,20 @@
 //! counts from the start of the next timeline, however long the cluster was down before.
 //!
 //! Another cluster's timelines stay whole, unless the operator has named that cluster as replaced.
+//!
+//! A target can lock objects for longer than the retention period. They are deleted oldest first, up to a refusal.
 
+use super::claim;
 use super::session::BackupContext;
-use crate::Result;
 use crate::catalog::{BackupTimeline, ListedBackupFile, newest_position};
 use crate::format::Runtime;
 use crate::format::name::{self, FullBackupName};
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::safeguard::Safeguard;
+use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// Removes expired backup objects. A timeline is removed entirely only if a later one is `restorable`.
@@ -23,7 +27,16 @@ pub(super) async fn apply(
     mut timelines: Vec<BackupTimeline>,
     restorable: Option<&str>,
 ) -> Result<()> {
-    let Some(retention) = context.options.retention else {
+    let superseded = remove_superseded(context, &timelines).await;
+    superseded.or_else(|error| {
+        if matches!(error, Error::Undeletable { .. }) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })?;
+    let is_locked = context.locked_until.get() > Some(Instant::now());
+    let Some(retention) = context.options.retention.filter(|_| !is_locked) else {
         return Ok(());
     };
     let restorable = timelines.iter().position(|timeline| Some(&*timeline.id) == restorable);
@@ -43,13 +56,41 @@ pub(super) async fn apply(
         let is_expired =
             Some(index) < restorable && has_expired(context, &timelines[index], &timelines[index + 1..], retention);
         let timeline = &mut timelines[index];
-        if is_expired {
-            remove(context, timeline, None).await?;
+        let removed = if is_expired {
+            remove(context, timeline, None).await
         } else if let Some(base) = verified_base(context, timeline, retention).await? {
-            remove(context, timeline, Some(base)).await?;
+            remove(context, timeline, Some(base)).await
+        } else {
+            Ok(())
+        };
+        if let Err(error @ Error::Undeletable { .. }) = removed {
+            // Each attempt reads a full backup.
+            let retry_in = retention / 10;
+            warn!(%error, ?retry_in, "keeping expired objects, which are locked unless a permission is missing");
+            context.metrics.refused_deletions.add(1);
+            context.locked_until.set(Instant::now().checked_add(retry_in));
+        } else {
+            removed?;
         }
     }
     Ok(())
+}
+
+/// Removes the heads and claims that newer ones have superseded.
+async fn remove_superseded(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
+    for timeline in timelines.iter().filter(|timeline| timeline.head.is_some()) {
+        let older = timeline.heads.split_last().map_or(&[][..], |(_, older)| older);
+        delete(context, older.iter().map(|head| head.path(&timeline.id))).await?;
+    }
+    let claims = claim::list(&context.target).await?;
+    let lower = claims.iter().filter(|claim| Some(**claim) < context.claim.name());
+    delete(context, lower.map(|claim| claim.path())).await
+}
+
+/// Deletes objects in order, up to the first failure.
+async fn delete(context: &BackupContext, paths: impl IntoIterator<Item = String>) -> Result<()> {
+    let deletions = stream::iter(paths).map(async |path| context.target.delete(&path).await);
+    deletions.buffered(PREFETCH_SEGMENTS).try_collect().await
 }
 
 /// Whether even the last state of an ended timeline has expired.
@@ -126,15 +167,21 @@ async fn verified_base(
 
 /// Removes the objects before the full backup `base`, or the whole timeline if `base` is `None`.
 async fn remove(context: &BackupContext, timeline: &BackupTimeline, base: Option<FullBackupName>) -> Result<()> {
-    if context.has_claimed.get() {
-        context.check_claim().await?;
-    }
+    context.claim.check(&context.target).await?;
     let (fulls, segments) = objects_before(timeline, base);
-    // Delete full backups first, so that an interruption leaves no full backup without its segments.
-    let head = Vec::from_iter(base.is_none().then(|| name::head(&timeline.id)));
-    for paths in [&fulls, &segments, &head] {
-        let deletions = stream::iter(paths).map(|path| context.target.delete(path));
-        deletions.buffered(PREFETCH_SEGMENTS).try_collect::<()>().await?;
+    // Full backups go first, so that an interruption leaves no full backup without its segments.
+    for (path, full) in fulls.iter().zip(&timeline.fulls) {
+        if let Err(error) = context.target.delete(path).await {
+            if matches!(error, Error::Undeletable { .. }) {
+                delete(context, objects_before(timeline, Some(full.name)).1).await?;
+            }
+            return Err(error);
+        }
+    }
+    delete(context, segments.iter().cloned()).await?;
+    if base.is_none() {
+        delete(context, [name::format_1_head(&timeline.id)]).await?;
+        delete(context, timeline.heads.iter().map(|head| head.path(&timeline.id))).await?;
     }
     let (full_backups, segments) = (fulls.len(), segments.len());
     info!(

@@ -6,8 +6,16 @@ use crate::catalog::{self, BackupTimeline, users};
 use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::convert::Infallible;
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
+
+/// After a full backup for a change of users, the next such one waits this long, or this many times as long as it took.
+const USERS_FULL_PAUSE: Duration = Duration::from_secs(30);
+const USERS_FULL_PAUSE_FACTOR: u32 = 20;
+/// A full backup can also be slow because the target was down.
+const USERS_FULL_PAUSE_MAX: Duration = Duration::from_secs(1800);
+const USERS_CHANGED: &str = "users or roles have changed";
 
 /// Schedules full backups and retention until an error occurs that cannot be retried.
 pub(super) async fn run(session: &BackupUploadSession<'_>) -> Error {
@@ -18,6 +26,7 @@ pub(super) async fn run(session: &BackupUploadSession<'_>) -> Error {
 async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     let (context, options) = (session.context, &session.context.options);
     let (mut next_inspection, mut retry_delay) = (Instant::now(), TARGET_RETRY_DELAY);
+    let mut next_for_users = Instant::now();
     loop {
         if std::mem::take(&mut session.state().needs_inspection) || Instant::now() >= next_inspection {
             inspect(session).await?;
@@ -25,9 +34,10 @@ async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
         }
         let link = session.state().link;
         if let Some(link) = link
-            && let Some(reason) = reason_for_full(session)
+            && let Some(reason) = reason_for_full(session, Instant::now() >= next_for_users)
         {
             info!(reason, "taking a full backup");
+            let started = Instant::now();
             let taken = tokio::select! {
                 biased;
                 taken = full::take(session, link) => taken,
@@ -36,6 +46,10 @@ async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
             match taken {
                 Ok(base) => {
                     retry_delay = TARGET_RETRY_DELAY;
+                    if reason == USERS_CHANGED {
+                        let pause = USERS_FULL_PAUSE.max(USERS_FULL_PAUSE_FACTOR * started.elapsed());
+                        next_for_users = Instant::now() + pause.min(USERS_FULL_PAUSE_MAX);
+                    }
                     session.state().has_damaged_segment = false;
                     session.set_base(Some(base));
                 }
@@ -51,11 +65,11 @@ async fn schedule(session: &BackupUploadSession<'_>) -> Result<Infallible> {
     }
 }
 
-fn reason_for_full(session: &BackupUploadSession<'_>) -> Option<&'static str> {
+fn reason_for_full(session: &BackupUploadSession<'_>, may_follow_users: bool) -> Option<&'static str> {
     let (state, interval) = (session.state(), session.context.options.full_interval);
     match &state.base {
         None => Some("no full backup leads to the end of the timeline"),
-        Some(base) if !base.has_users_of(&state.sealed.as_ref()?.position) => Some("users or roles have changed"),
+        Some(base) if may_follow_users && !base.has_users_of(&state.sealed.as_ref()?.position) => Some(USERS_CHANGED),
         Some(base) if base.taken.is_none_or(|taken| taken.elapsed() >= interval) => Some("it is due"),
         Some(_) => None,
     }

@@ -1,13 +1,13 @@
 //! The state that the tasks of a backup process share.
 
 use super::Options;
+use super::claim::Claim;
 use super::clock::Clock;
 use super::cluster::{Cluster, Member};
 use super::failure_log::FailureLog;
 use super::metrics::Metrics;
 use crate::catalog::BackupTimeline;
 use crate::format::name::{self, FullBackupName};
-use crate::format::object::{BackupFileEncoder, BackupFileReader};
 use crate::format::{BackupPosition, FullBackupMetadata, TimelineOrigin};
 use crate::limits::{INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
 use crate::safeguard::Safeguard;
@@ -28,10 +28,9 @@ pub(crate) struct BackupContext {
     pub clock: Clock,
     pub options: Options,
     pub metrics: Arc<Metrics>,
-    /// Identifies this process in the `writer` object, which names the only process that may write to the backup.
-    writer_id: String,
-    /// Whether this process has registered itself as the backup's only writer.
-    pub has_claimed: Cell<bool>,
+    pub claim: Claim,
+    /// Until when retention leaves a target alone that has refused a deletion.
+    pub locked_until: Cell<Option<Instant>>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
     /// The other clusters whose timelines retention has reported as kept.
@@ -56,7 +55,7 @@ pub(crate) struct BackupUploadState {
     pub sealed: Option<SealedPosition>,
     /// The end of the backed-up history, as last recorded in the backup storage.
     pub stored: Option<SealedPosition>,
-    /// Identifies the time during which one proven member has been followed, within one clock period. `None` while no
+    /// Identifies the time during which one checked member has been followed, within one clock period. `None` while no
     /// member is followed.
     pub link: Option<u64>,
     links: u64,
@@ -115,17 +114,20 @@ impl BackupContext {
             clock,
             options,
             metrics,
-            writer_id: format!("{:032x}", rand::random::<u128>()),
-            has_claimed: Cell::new(false),
+            claim: Claim::default(),
+            locked_until: Cell::new(None),
             endpoint: Cell::new(0),
             kept_clusters: RefCell::default(),
         }
     }
 
-    /// Continues from the highest runtime that the target has recorded.
+    /// Continues from the highest runtime and the last proof that the target has recorded.
     pub(super) fn resume_runtime(&self, timelines: &[BackupTimeline]) {
         for head in timelines.iter().filter_map(|timeline| timeline.head.as_ref()) {
             self.clock.resume_runtime(head.position.runtime);
+            head.proof
+                .into_iter()
+                .for_each(|proof| self.metrics.set_last_proof(proof));
         }
     }
 
@@ -138,38 +140,6 @@ impl BackupContext {
     /// Opens a separate connection to the member that the backup is watching.
     pub(super) fn connect(&self) -> Result<Box<dyn Member>> {
         self.cluster.connect(self.endpoint.get())
-    }
-
-    /// Makes this process the backup target's writer. The newest process wins, so a restart never waits for a timeout.
-    pub(super) async fn claim_target(&self) -> Result<()> {
-        // Read first, only to fail if the existing backup has a newer format version.
-        self.read_writer().await?;
-        self.target.prepare().await?;
-        self.write_writer().await.map(|()| self.has_claimed.set(true))
-    }
-
-    /// Fails if another backup process has taken over. Returns false if the `writer` object, which names the backup's
-    /// only writer, was lost and has been rewritten.
-    ///
-    /// A write that is in flight during a takeover is harmless: segments are immutable, and may overlap.
-    pub(super) async fn check_claim(&self) -> Result<bool> {
-        match self.read_writer().await? {
-            Some(id) if id == self.writer_id => Ok(true),
-            Some(_) => Err(Error::Superseded(self.target.url().to_string())),
-            None => self.write_writer().await.map(|()| false),
-        }
-    }
-
-    async fn read_writer(&self) -> Result<Option<String>> {
-        match BackupFileReader::read_mutable(&self.target, name::WRITER).await {
-            Err(Error::Damaged { .. }) => Ok(None),
-            result => result,
-        }
-    }
-
-    async fn write_writer(&self) -> Result<()> {
-        let object = BackupFileEncoder::new(name::WRITER, false, &self.writer_id).finish();
-        self.target.write(name::WRITER, object).await
     }
 
     /// Retries `operation` for as long as the backup target fails.
@@ -259,7 +229,7 @@ impl<'a> BackupUploadSession<'a> {
         change(&mut state);
         metrics.queued_bytes.set(state.queued_bytes as i64);
         let has_written = state.stored.as_ref().is_some_and(|stored| stored.synced_at.is_some());
-        metrics.is_proven.set((has_written && state.base.is_some()).into());
+        metrics.is_read_back.set((has_written && state.base.is_some()).into());
         if let (Some(base), Some(stored)) = (&state.base, &state.stored)
             && let Some(synced_at) = stored.synced_at
             && (base.has_users_of(&stored.position) || !Safeguard::WholeAge.is_enabled())

@@ -49,7 +49,7 @@ pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploa
         let found = list_timelines(&context.target).await?;
         check_encryption(context, &found).await?;
         owner::check(context, &found).await?;
-        claim(context, &next_cleanup).await?;
+        claim(context, &found, &next_cleanup).await?;
         let mut timelines = catalog::load_any(&context.target).await?;
         context.resume_runtime(&timelines);
         match timelines.pop() {
@@ -90,8 +90,8 @@ async fn check_encryption(context: &BackupContext, timelines: &[BackupTimeline])
     Ok(())
 }
 
-async fn claim(context: &BackupContext, next_cleanup: &Cell<Instant>) -> Result<()> {
-    let claimed = context.claim_target().await;
+async fn claim(context: &BackupContext, timelines: &[BackupTimeline], next_cleanup: &Cell<Instant>) -> Result<()> {
+    let claimed = context.claim.take(&context.target, timelines).await;
     // Becoming the backup's writer needs a write, so if the storage is full, remove expired objects to make space.
     if matches!(
         claimed,

@@ -1,9 +1,9 @@
-//! Uploads the queued backup segments in order, and then the head object, which records where they end.
+//! Uploads the queued backup segments in order, and then a head, which records where they end.
 
 use super::session::BackupUploadSession;
 use crate::Result;
+use crate::format::BackupHeadMetadata;
 use crate::format::object::BackupFileEncoder;
-use crate::format::{BackupHeadMetadata, name};
 
 /// Uploads backup segments until the upload queue is closed and empty.
 pub(super) async fn run(session: &BackupUploadSession<'_>) -> Result<()> {
@@ -29,7 +29,7 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
         (state.queue.len(), state.sealed.clone(), state.newest_full)
     };
     let Some(sealed) = sealed else { return Ok(()) };
-    if !context.check_claim().await? {
+    if !context.claim.check(&context.target).await? {
         session.update(|state| (state.needs_inspection, state.base) = (true, None));
     }
     for _ in 0..count {
@@ -41,11 +41,12 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
             state.queued_bytes -= bytes.len();
         });
     }
-    let path = name::head(&session.timeline);
+    let path = context.claim.next_head().path(&session.timeline);
     let head = BackupHeadMetadata {
         position: sealed.position.clone(),
         full: full.map(|full| full.path(&session.timeline)),
         is_fenced: context.metrics.fences.is_fenced(),
+        proof: context.metrics.last_proof(),
     };
     context
         .target

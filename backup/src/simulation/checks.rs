@@ -3,6 +3,7 @@
 use super::world::{Keys, State, Users, World};
 use crate::catalog::{self, BackupTimeline};
 use crate::format::name::timeline_number;
+use crate::format::rows::MetadataRows;
 use crate::restore::plan::RestorePlan;
 use crate::restore::replay::{ReplayedBackupItem, replay};
 use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
@@ -10,7 +11,7 @@ use crate::{BackupTarget, Error, Result, Timestamp};
 use prost::Message;
 use rand::Rng;
 use rand::rngs::StdRng;
-use ringd_client::proto::KeyValue;
+use ringd_client::proto::{KeyValue, User};
 use ringd_state_machine::state::backend::names;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +38,10 @@ pub(crate) enum Check {
     Age,
     /// Without faults the backup catches up, keeps its timeline, and removes what has expired.
     Liveness,
+    /// On ringd, each revision restores with exactly the users that the cluster last had with it.
+    Exact,
+    /// A proof fails only if the target is damaged.
+    Proof,
     /// At most one cluster accepts the writes of a key.
     OneWriter,
     /// The cluster that accepts a write has all acknowledged ones.
@@ -111,24 +116,25 @@ impl Inspection {
         };
         let read = async |plan: &RestorePlan| {
             source.check_users(plan, stale_users).await?;
-            let (mut keys, mut users) = (Keys::new(), Users::new());
+            let mut keys = Keys::new();
+            let mut rows = MetadataRows::default();
             let visit = |item: ReplayedBackupItem<'_>| {
-                match item {
-                    ReplayedBackupItem::Row(row) if row.bucket == names::AUTH_USERS => {
-                        users.insert(row.key[0], row.value[0]);
-                    }
-                    ReplayedBackupItem::Version(version) => {
-                        let pair = KeyValue::decode(version.stored).unwrap();
-                        keys.remove(&pair.key);
-                        keys.extend((!version.is_tombstone).then(|| (pair.key.clone(), pair)));
-                    }
-                    _ => {}
+                item.update_rows(&mut rows);
+                if let ReplayedBackupItem::Version(version) = item {
+                    let pair = KeyValue::decode(version.stored).unwrap();
+                    keys.remove(&pair.key);
+                    keys.extend((!version.is_tombstone).then(|| (pair.key.clone(), pair)));
                 }
                 Ok(())
             };
-            replay(&source, plan, &|_| {}, visit)
-                .await
-                .map(|()| (keys.into(), users))
+            replay(&source, plan, &|_| {}, visit).await?;
+            // A user whose password etcd has withheld is there only with `StaleUsers::Warn`.
+            let users = rows.rows().filter(|row| row.bucket == names::AUTH_USERS);
+            let password = |value| User::decode(value).unwrap().password.first().copied();
+            let users: Users = users
+                .filter_map(|row| Some((row.key[0], password(row.value)?)))
+                .collect();
+            Ok((keys.into(), users))
         };
         let (outcome, (keys, users)) = source.with_plan(point, read).await?;
         let revision = outcome.revision;
@@ -155,6 +161,20 @@ impl Inspection {
         ensure(is_valid, Check::Revision, || {
             format!("revision {revision} gave {}", summary(&restored))
         })
+    }
+
+    /// For a ringd that has had one history, and has lost none of its changes.
+    pub(super) async fn check_every_revision(&self, world: &World) -> Result<(), Violation> {
+        let first = self.timelines[0].fulls[0].name.revision;
+        for revision in first..=world.history.revision() {
+            let expected = world.states.iter().rfind(|(_, state)| state.revision == revision);
+            let restored = (self.restore(None, RestorePoint::Revision(revision), StaleUsers::Refuse)).await;
+            let is_exact = restored.as_ref().ok().map(|(state, _)| state) == expected.map(|(_, state)| state);
+            ensure(is_exact, Check::Exact, || {
+                format!("revision {revision} gave {}", summary(&restored))
+            })?;
+        }
+        Ok(())
     }
 
     /// `is_caught_up` says that the backup reaches the present.

@@ -4,6 +4,7 @@ use super::checks::{Check, Inspection, RETENTION, Sample, SeenTimelines, TIMELIN
 use super::member::ModelMember;
 use super::storage::ModelStorage;
 use super::world::{Operation, World};
+use crate::format::LastProof;
 use crate::format::name::timeline_number;
 use crate::limits::FULL_RETRY_DELAY_MAX;
 use crate::run::clock::Clock;
@@ -23,6 +24,9 @@ use tokio::time::{Instant, sleep};
 
 const ACTIONS: usize = 60;
 const FULL_INTERVAL: Duration = Duration::from_secs(30);
+const PROOF_INTERVAL: Duration = Duration::from_secs(40);
+/// In every third seed, the target refuses to delete an object for this long.
+const LOCK: Duration = Duration::from_secs(300);
 /// The sizes of clock steps, in milliseconds.
 const STEPS: [i64; 4] = [400, 20_000, 3_600_000, 86_400_000];
 
@@ -34,8 +38,8 @@ enum Action {
     Compact,
     Kill,
     RestartMember,
-    /// A reconnect, during whose proof the cluster is written and compacted.
-    CompactDuringProof,
+    /// A reconnect, during whose check the cluster is written and compacted.
+    CompactDuringCheck,
     Partition,
     Replace,
     FailSnapshots,
@@ -50,7 +54,7 @@ const OPTIONAL_ACTIONS: [Action; 11] = [
     Action::Compact,
     Action::Kill,
     Action::RestartMember,
-    Action::CompactDuringProof,
+    Action::CompactDuringCheck,
     Action::Partition,
     Action::Replace,
     Action::FailSnapshots,
@@ -75,13 +79,20 @@ struct Simulation {
     seen: SeenTimelines,
     /// The number of events that may end a timeline.
     breaks: u32,
+    lock: Duration,
+    full_interval: Duration,
+    proof_interval: Duration,
 }
 
-pub(super) async fn run(seed: u64) -> Result<(), Violation> {
+pub(super) async fn run(seed: u64, is_ringd: bool) -> Result<(), Violation> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut actions = vec![Action::Write, Action::Write, Action::Sample, Action::Sample];
     actions.extend(OPTIONAL_ACTIONS.iter().filter(|_| random.random()));
-    let mut simulation = Simulation::new(random);
+    let mut simulation = Simulation::new(random, is_ringd);
+    if seed % 3 == 2 {
+        simulation.lock = LOCK;
+        simulation.storage.lock_for(LOCK);
+    }
     simulation.start();
     for _ in 0..ACTIONS {
         let action = *actions.choose(&mut simulation.random).unwrap();
@@ -107,6 +118,11 @@ pub(crate) enum Step {
     /// Replaces the cluster with an empty one.
     Empty,
     FailSnapshots,
+    Partition,
+    /// Restarts the member, which loses its log of changes, and ends a partition.
+    ForgetChanges,
+    /// Waits until the watch has delivered a revision that no poll has followed yet.
+    ApplyAfterPoll(Operation),
     MoveClock {
         seconds: i64,
     },
@@ -117,8 +133,8 @@ pub(crate) enum Step {
 
 /// Runs a script, and returns the violations that several checks of its final state find. The seed selects latencies
 /// and the revisions that are restored, but no fault.
-pub(super) async fn run_script(seed: u64, steps: &[Step]) -> Vec<Violation> {
-    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed));
+pub(super) async fn run_script(seed: u64, is_ringd: bool, steps: &[Step]) -> Vec<Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed), is_ringd);
     simulation.start();
     for step in steps {
         let world = simulation.world.clone();
@@ -137,6 +153,20 @@ pub(super) async fn run_script(seed: u64, steps: &[Step]) -> Vec<Violation> {
             }
             Step::Empty => world.borrow_mut().restore(0),
             Step::FailSnapshots => world.borrow_mut().fails_snapshots = true,
+            Step::Partition => simulation.act(Action::Partition).await,
+            Step::ForgetChanges => {
+                world.borrow_mut().partitioned_since = None;
+                world.borrow_mut().restart_member();
+                world.borrow_mut().forget_changes();
+            }
+            Step::ApplyAfterPoll(operation) => {
+                let witnesses = world.borrow().witness_count;
+                while world.borrow().witness_count == witnesses {
+                    sleep(Duration::from_millis(1)).await;
+                }
+                world.borrow_mut().apply(operation);
+                sleep(Duration::from_millis(400)).await;
+            }
             Step::MoveClock { seconds } => world.borrow_mut().step_clock(seconds * 1_000_000),
             Step::Wait { seconds } => sleep(Duration::from_secs(seconds)).await,
         }
@@ -145,8 +175,8 @@ pub(super) async fn run_script(seed: u64, steps: &[Step]) -> Vec<Violation> {
 }
 
 /// Compacts during every reading of the keys. The backup must start all the same, and keep its timeline.
-pub(super) async fn run_with_compactions_during_proofs(seed: u64) -> Result<(), Violation> {
-    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed));
+pub(super) async fn run_with_compactions_during_checks(seed: u64) -> Result<(), Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed), false);
     (0..20).for_each(|_| simulation.write());
     simulation.world.borrow_mut().compacts_before_pages = true;
     simulation.start();
@@ -160,23 +190,84 @@ pub(super) async fn run_with_compactions_during_proofs(seed: u64) -> Result<(), 
     simulation.finish().await
 }
 
+/// Changes ringd's users all the time, with failovers in between. Returns the numbers of full backups and of the pages
+/// of keys that were read after the start.
+pub(super) async fn run_with_changing_users(seed: u64) -> Result<(usize, usize), Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed), true);
+    simulation.full_interval = RETENTION * 10;
+    simulation.proof_interval = RETENTION * 10;
+    simulation.start();
+    simulation.sample().await;
+    let pages = simulation.world.borrow().page_count;
+    for _ in 0..3 {
+        simulation.churn(10).await;
+        let mut world = simulation.world.borrow_mut();
+        world.incarnation += 1;
+        world.changed.notify_waiters();
+    }
+    let fulls = simulation.check_every_revision().await?.timelines[0].fulls.len();
+    Ok((fulls, simulation.world.borrow().page_count - pages))
+}
+
+/// Kills the process in its write or deletion with this number, while ringd's keys and users change.
+pub(super) async fn run_with_kill_at(change: usize, takes_effect: bool) -> Result<(), Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(change as u64), true);
+    simulation.storage.hang_after(change, takes_effect);
+    simulation.start();
+    while !simulation.storage.is_hanging() {
+        simulation.churn(1).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    simulation.act(Action::Kill).await;
+    simulation.check(false)?;
+    simulation.heal();
+    simulation.churn(3).await;
+    let timelines = simulation.check_every_revision().await?.timelines.len();
+    ensure(timelines == 1, Check::Liveness, || {
+        format!("there are {timelines} timelines")
+    })
+}
+
+/// Corrupts the target after a proof. Returns whether each of the next two has failed.
+pub(super) async fn run_with_corruption(seed: u64) -> [bool; 2] {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed), seed.is_multiple_of(2));
+    simulation.full_interval = RETENTION * 10;
+    simulation.write();
+    simulation.start();
+    let next_proof = async |simulation: &Simulation| {
+        let last = simulation.last_proof();
+        while simulation.last_proof() == last {
+            sleep(Duration::from_secs(1)).await;
+        }
+        simulation.last_proof().is_some_and(|proof| proof.has_failed)
+    };
+    assert!(!next_proof(&simulation).await);
+    simulation.storage.corrupt_full_backups();
+    [next_proof(&simulation).await, next_proof(&simulation).await]
+}
+
 impl Simulation {
-    fn new(mut random: StdRng) -> Simulation {
+    fn new(mut random: StdRng, is_ringd: bool) -> Simulation {
         Simulation {
-            world: Rc::new(World::new(StdRng::from_rng(&mut random)).into()),
+            world: Rc::new(World::new(StdRng::from_rng(&mut random), is_ringd).into()),
             storage: ModelStorage::new(Default::default(), Some(StdRng::from_rng(&mut random))),
             random,
             process: None,
             samples: Vec::new(),
             seen: SeenTimelines::default(),
             breaks: 0,
+            lock: Duration::ZERO,
+            full_interval: FULL_INTERVAL,
+            proof_interval: PROOF_INTERVAL,
         }
     }
 
     fn start(&mut self) {
         let options = Options {
             flush_interval: Duration::from_secs(2),
-            full_interval: FULL_INTERVAL,
+            full_interval: self.full_interval,
+            proof_interval: self.proof_interval,
+            identities: Default::default(),
             retention: Some(RETENTION),
             timeline_retention: Some(TIMELINE_RETENTION),
             replaced_clusters: (1..=ACTIONS as u64 + 1).collect(),
@@ -226,7 +317,7 @@ impl Simulation {
             Action::ChangeUser => self.world.borrow_mut().apply(Operation::random_user(&mut self.random)),
             Action::Compact => self.compact(),
             Action::RestartMember => self.world.borrow_mut().restart_member(),
-            Action::CompactDuringProof => {
+            Action::CompactDuringCheck => {
                 self.world.borrow_mut().restart_member();
                 sleep(Duration::from_millis(self.random.random_range(400..800))).await;
                 self.write();
@@ -290,6 +381,27 @@ impl Simulation {
         }
     }
 
+    fn last_proof(&self) -> Option<LastProof> {
+        self.process.as_ref()?.metrics.last_proof()
+    }
+
+    /// Changes users between writes, faster than the backup polls.
+    async fn churn(&mut self, rounds: usize) {
+        for _ in 0..rounds {
+            self.act(Action::ChangeUser).await;
+            self.write();
+            sleep(Duration::from_millis(self.random.random_range(0..600))).await;
+        }
+    }
+
+    async fn check_every_revision(&mut self) -> Result<Inspection, Violation> {
+        let has_caught_up = self.wait_for_now(60).await && self.wait_for_now(60).await;
+        ensure(has_caught_up, Check::Liveness, || "the age keeps growing".to_string())?;
+        let inspection = self.check(true)?;
+        let checked = inspection.check_every_revision(&self.world.borrow()).now_or_never();
+        checked.expect("a frozen target never waits").map(|()| inspection)
+    }
+
     fn restorable_at(&mut self) -> Option<Instant> {
         let process = self.process.as_mut()?;
         let restorable_at = process.metrics.restorable_at()?;
@@ -327,6 +439,8 @@ impl Simulation {
     fn check(&mut self, is_caught_up: bool) -> Result<Inspection, Violation> {
         let has_exited = self.process.as_ref().is_some_and(|process| process.task.is_finished());
         ensure(!has_exited, Check::Liveness, || "the process has exited".to_string())?;
+        let has_failed = self.last_proof().is_some_and(|proof| proof.has_failed);
+        ensure(!has_failed, Check::Proof, || "a proof has failed".to_string())?;
         self.samples.retain(|sample| sample.instant.elapsed() < RETENTION);
         let (restorable_at, world) = (self.restorable_at(), self.world.borrow());
         let chosen = self.samples.choose(&mut self.random).into_iter();
@@ -363,9 +477,11 @@ impl Simulation {
         })?;
         // A clock that was set back delays the removal by as much.
         if self.world.borrow().clock_steps.len() == 1 {
-            sleep(TIMELINE_RETENTION + FULL_INTERVAL).await;
+            sleep(TIMELINE_RETENTION.max(self.lock) + FULL_INTERVAL).await;
+            let is_proven = self.last_proof().is_some();
+            ensure(is_proven, Check::Liveness, || "no proof has ended".to_string())?;
             let fulls = Vec::from_iter(self.check(true)?.timelines.iter().map(|timeline| timeline.fulls.len()));
-            let fulls_max = (RETENTION.as_secs() / FULL_INTERVAL.as_secs()) as usize + 2;
+            let fulls_max = (RETENTION.max(self.lock).as_secs() / FULL_INTERVAL.as_secs()) as usize + 2;
             ensure(fulls.len() == 1 && fulls[0] <= fulls_max, Check::Liveness, || {
                 format!("timelines with {fulls:?} full backups remain")
             })?;

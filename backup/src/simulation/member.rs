@@ -1,7 +1,7 @@
 //! The model cluster's side of the backup's calls. As with the real client, a call reaches whichever process is
 //! serving, while a stream ends with the process that it was opened on.
 
-use super::world::{History, Operation, World};
+use super::world::{History, ModelWitness, Operation, UserChange, World};
 use crate::format::BackedUpAuthStatus;
 use crate::format::record::BucketRow;
 use crate::limits::CALL_TIMEOUT;
@@ -11,8 +11,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use ringd_client::proto::admin::Fence;
-use ringd_client::proto::{RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse};
+use ringd_client::proto::admin::{
+    Fence, MetadataChange, MetadataChangesResponse, MetadataRow, ReplicatedLease, Witness,
+};
+use ringd_client::proto::{RangeResponse, ResponseHeader, User, WatchCreateRequest, WatchResponse};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use std::cell::{RefCell, RefMut};
@@ -94,6 +96,21 @@ impl Member for ModelMember {
         })
     }
 
+    async fn metadata_changes(&self, after: Option<Witness>, wanted: bool) -> Result<Option<MetadataChangesResponse>> {
+        if !self.0.borrow().is_ringd {
+            return Ok(None);
+        }
+        let response = report(&mut *self.call().await?, after, wanted);
+        // Revisions arrive while the response is on its way.
+        self.delay(100).await;
+        Ok(Some(response))
+    }
+
+    async fn accounts(&self) -> Result<Option<Vec<BucketRow>>> {
+        let users = &self.call().await?.history.users;
+        Ok(Some(users.keys().map(|user| user_row(*user, Some(&[]))).collect()))
+    }
+
     async fn fences(&self) -> Result<Vec<Fence>> {
         Ok(Vec::new())
     }
@@ -101,6 +118,7 @@ impl Member for ModelMember {
     async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>> {
         // Pages are slow, so that writes and compactions fall between them.
         self.delay(700).await;
+        self.0.borrow_mut().page_count += 1;
         if self.0.borrow().compacts_before_pages {
             self.write_and_compact().await;
         }
@@ -202,6 +220,82 @@ impl ModelWatch {
     }
 }
 
+/// A user's row, or its deletion.
+fn user_row(user: u8, password: Option<&[u8]>) -> BucketRow {
+    let encode = |password: &[u8]| {
+        let user = User {
+            name: vec![user].into(),
+            password: password.to_vec().into(),
+            ..Default::default()
+        };
+        user.encode_to_vec()
+    };
+    BucketRow::new(names::AUTH_USERS, vec![user], password.map(encode).unwrap_or_default())
+}
+
+fn status_rows(auth_revision: u64) -> [BucketRow; 2] {
+    let status = BackedUpAuthStatus {
+        auth_revision,
+        auth_enabled: false,
+    };
+    status.rows()
+}
+
+fn account_rows(history: &History) -> impl Iterator<Item = BucketRow> {
+    let users = (history.users.iter()).map(|(user, password)| user_row(*user, Some(&[*password])));
+    users.chain(status_rows(history.auth_revision))
+}
+
+fn change(revision: i64, rows: impl IntoIterator<Item = BucketRow>) -> MetadataChange {
+    let row = |BucketRow { bucket, key, value }| MetadataRow { bucket, key, value };
+    MetadataChange {
+        revision,
+        rows: rows.into_iter().map(row).collect(),
+        ..Default::default()
+    }
+}
+
+/// ringd's response to a request for its metadata changes.
+fn report(world: &mut World, after: Option<Witness>, wants_state: bool) -> MetadataChangesResponse {
+    let history = &mut world.history;
+    let is_after = |witness: &&ModelWitness| after.is_some_and(|after| after.request_id == witness.request_id);
+    let after = history.witnesses.iter().rfind(is_after).copied();
+    let start = after.filter(|after| after.is_continued);
+    world.witness_count += 1;
+    history.witnesses.push(ModelWitness {
+        request_id: world.witness_count,
+        operations: history.operations.len(),
+        user_changes: history.user_changes.len(),
+        is_continued: true,
+    });
+    let logged = |logged: &UserChange| {
+        let user = user_row(logged.user, logged.password.as_ref().map(std::slice::from_ref));
+        MetadataChange {
+            age_us: logged.instant.elapsed().as_micros() as u64,
+            ..change(
+                logged.revision,
+                [user].into_iter().chain(status_rows(logged.auth_revision)),
+            )
+        }
+    };
+    let changes = start.map_or(&[][..], |start| &history.user_changes[start.user_changes..]);
+    MetadataChangesResponse {
+        has_witness: after.is_some(),
+        is_continued: start.is_some(),
+        witness: Some(Witness {
+            index: 0,
+            request_id: world.witness_count,
+        }),
+        changes: changes.iter().map(logged).collect(),
+        state: (wants_state || start.is_none()).then(|| MetadataChange {
+            leases: vec![ReplicatedLease { id: 7, ttl: 60 }],
+            ..change(history.revision(), account_rows(history))
+        }),
+        auth_revision: history.auth_revision,
+        ..Default::default()
+    }
+}
+
 /// The rows of a database that is compacted at its last revision, which is all that the checks read.
 fn rows_of(history: &History) -> Vec<BucketRow> {
     let row = |bucket: &'static [u8], key: &[u8], value: &[u8]| BucketRow {
@@ -213,7 +307,7 @@ fn rows_of(history: &History) -> Vec<BucketRow> {
         let (bytes, length) = Revision::new(main, sub).to_bytes(false);
         bytes[..length].to_vec()
     };
-    let users = (history.users.iter()).map(|(user, password)| row(names::AUTH_USERS, &[*user], &[*password]));
+    let users = account_rows(history);
     let compaction = row(names::META, names::FINISHED_COMPACTION, &encode(history.revision(), 0));
     let state = history.state();
     let mut pairs: Vec<_> = state.keys.values().collect();

@@ -20,6 +20,8 @@ use world::Operation;
 const SEEDS: u64 = 40;
 /// A canary's script must work with each of this many seeds.
 const CANARY_SEEDS: u64 = 5;
+/// This many writes and deletions include claims, segments, heads, two full backups, and the removal of old heads.
+const KILLED_CHANGES: usize = 60;
 
 fn on_paused_clock<T>(run: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -45,17 +47,50 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn backup_never_misleads_under_faults() {
+    run_seeds(false);
+}
+
+#[test]
+fn backup_of_ringd_never_misleads_under_faults() {
+    run_seeds(true);
+}
+
+fn run_seeds(is_ringd: bool) {
     for seed in seeds() {
-        if let Err(violation) = on_paused_clock(driver::run(seed)) {
+        if let Err(violation) = on_paused_clock(driver::run(seed, is_ringd)) {
             panic!("RINGD_BACKUP_SEEDS={seed}..{}: {violation:?}", seed + 1);
         }
     }
 }
 
 #[test]
-fn compactions_during_a_proof_neither_block_the_start_nor_end_the_timeline() {
+fn changes_of_users_and_failovers_cost_no_full_backup_and_no_reading_of_keys() {
+    for seed in 0..CANARY_SEEDS {
+        assert_eq!(on_paused_clock(driver::run_with_changing_users(seed)).unwrap(), (1, 0));
+    }
+}
+
+#[test]
+fn kill_at_any_write_or_deletion_loses_no_revision() {
+    for change in 0..KILLED_CHANGES {
+        for takes_effect in [false, true] {
+            let result = on_paused_clock(driver::run_with_kill_at(change, takes_effect));
+            assert!(result.is_ok(), "change {change}, {takes_effect}: {result:?}");
+        }
+    }
+}
+
+#[test]
+fn proof_finds_corruption_and_passes_again_after_a_new_full_backup() {
+    for seed in 0..CANARY_SEEDS {
+        assert_eq!(on_paused_clock(driver::run_with_corruption(seed)), [true, false]);
+    }
+}
+
+#[test]
+fn compactions_during_a_check_neither_block_the_start_nor_end_the_timeline() {
     for seed in 0..10 {
-        on_paused_clock(driver::run_with_compactions_during_proofs(seed)).unwrap();
+        on_paused_clock(driver::run_with_compactions_during_checks(seed)).unwrap();
     }
 }
 
@@ -80,15 +115,20 @@ const STALE_USERS: &[Step] = &[
 /// The script must pass, and must fail `check` without the safeguard. It begins with a backup of one key and one user.
 #[track_caller]
 fn assert_detected(disabled: Safeguard, check: Check, steps: &[Step]) {
+    assert_detected_on(false, disabled, check, steps);
+}
+
+#[track_caller]
+fn assert_detected_on(is_ringd: bool, disabled: Safeguard, check: Check, steps: &[Step]) {
     let steps = [
         &[Apply(put(0, 1)), Apply(password(1)), Wait { seconds: 5 }, Sample],
         steps,
     ]
     .concat();
     for seed in 0..CANARY_SEEDS {
-        let found = on_paused_clock(driver::run_script(seed, &steps));
+        let found = on_paused_clock(driver::run_script(seed, is_ringd, &steps));
         assert!(found.is_empty(), "seed {seed}: {found:?}");
-        let run = || without(disabled, driver::run_script(seed, &steps));
+        let run = || without(disabled, driver::run_script(seed, is_ringd, &steps));
         let found = run();
         assert!(
             found.iter().any(|violation| violation.check == check),
@@ -103,7 +143,7 @@ fn assert_detected(disabled: Safeguard, check: Check, steps: &[Step]) {
 }
 
 #[test]
-fn canary_without_the_proof_of_keys_splices_histories() {
+fn canary_without_the_check_of_keys_splices_histories() {
     let steps = [
         Apply(put(1, 1)),
         Sample,
@@ -111,18 +151,18 @@ fn canary_without_the_proof_of_keys_splices_histories() {
         Apply(put(2, 1)),
         Wait { seconds: 10 },
     ];
-    assert_detected(Safeguard::KeysProof, Check::Revision, &steps);
+    assert_detected(Safeguard::SameKeys, Check::Revision, &steps);
 }
 
 #[test]
-fn canary_without_the_proof_of_users_claims_a_whole_backup() {
+fn canary_without_the_check_of_users_claims_a_whole_backup() {
     let steps = [FailSnapshots, ReplaceLast(password(2)), Wait { seconds: 10 }];
-    assert_detected(Safeguard::UsersProof, Check::Age, &steps);
+    assert_detected(Safeguard::SameUsers, Check::Age, &steps);
 }
 
 #[test]
 fn canary_without_the_backlog_never_starts_under_compactions() {
-    let result = without(Safeguard::Backlog, driver::run_with_compactions_during_proofs(0));
+    let result = without(Safeguard::Backlog, driver::run_with_compactions_during_checks(0));
     assert_eq!(result.unwrap_err().check, Check::Liveness);
 }
 
@@ -164,4 +204,38 @@ fn canary_with_an_age_that_ignores_users_claims_a_whole_backup() {
 #[test]
 fn canary_with_restores_that_ignore_users_brings_users_back() {
     assert_detected(Safeguard::WholeRestore, Check::Revision, STALE_USERS);
+}
+
+#[test]
+fn canary_that_trusts_a_witness_for_later_revisions_splices_histories() {
+    let steps = [
+        ApplyAfterPoll(put(1, 1)),
+        ReplaceLast(put(1, 2)),
+        Apply(put(2, 1)),
+        Wait { seconds: 10 },
+    ];
+    assert_detected_on(true, Safeguard::SameTail, Check::Revision, &steps);
+}
+
+#[test]
+fn canary_that_places_changes_where_they_were_polled_restores_other_users() {
+    let result = without(Safeguard::ChangeRevisions, driver::run_with_changing_users(0));
+    assert!(matches!(result.unwrap_err().check, Check::Exact | Check::Revision));
+}
+
+#[test]
+fn canary_that_ignores_missed_changes_restores_users_that_were_gone() {
+    let steps = [
+        FailSnapshots,
+        Partition,
+        Apply(password(2)),
+        Wait { seconds: 5 },
+        Apply(put(1, 1)),
+        Apply(put(1, 2)),
+        Wait { seconds: 5 },
+        Apply(put(1, 3)),
+        ForgetChanges,
+        Wait { seconds: 10 },
+    ];
+    assert_detected_on(true, Safeguard::MissedChanges, Check::Revision, &steps);
 }

@@ -1,4 +1,4 @@
-//! A backup target in memory that is slow, and fails before or after an operation has taken effect.
+//! A backup target in memory that is slow, replaces no object, and fails before or after an operation has taken effect.
 
 use crate::BackupTarget;
 use crate::target::{Storage, Upload};
@@ -11,6 +11,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::Instant;
 
 type Objects = BTreeMap<String, Bytes>;
 
@@ -22,6 +23,11 @@ struct Contents {
     /// `None` for a target without delays and faults.
     random: Option<StdRng>,
     failure_rate: f64,
+    /// For how long an object cannot be deleted, and when each was written.
+    lock: Duration,
+    written: BTreeMap<String, Instant>,
+    /// The number of further writes and deletions before one that never returns, and whether that takes effect.
+    hang: Option<(usize, bool)>,
 }
 
 struct ModelUpload {
@@ -36,6 +42,9 @@ impl ModelStorage {
             objects,
             random,
             failure_rate: 0.0,
+            lock: Duration::ZERO,
+            written: BTreeMap::new(),
+            hang: None,
         })))
     }
 
@@ -50,6 +59,45 @@ impl ModelStorage {
 
     pub(super) fn set_failure_rate(&self, rate: f64) {
         self.0.lock().unwrap().failure_rate = rate;
+    }
+
+    pub(super) fn lock_for(&self, lock: Duration) {
+        self.0.lock().unwrap().lock = lock;
+    }
+
+    pub(super) fn hang_after(&self, changes: usize, takes_effect: bool) {
+        self.0.lock().unwrap().hang = Some((changes, takes_effect));
+    }
+
+    pub(super) fn is_hanging(&self) -> bool {
+        self.0.lock().unwrap().hang.is_none()
+    }
+
+    /// Changes a byte in every full backup.
+    pub(super) fn corrupt_full_backups(&self) {
+        let objects = &mut self.0.lock().unwrap().objects;
+        for (_, bytes) in objects.iter_mut().filter(|(path, _)| path.ends_with(".full")) {
+            let mut changed = bytes.to_vec();
+            changed[bytes.len() - 20] ^= 1;
+            *bytes = changed.into();
+        }
+    }
+
+    /// Runs a write or a deletion, unless it `is_refused`.
+    async fn change(&self, is_refused: bool, operation: impl FnOnce(&mut Objects) -> Option<()>) -> io::Result<()> {
+        if is_refused {
+            self.operate(|_| Some(())).await?;
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        let hang = self.0.lock().unwrap().hang.take_if(|(left, _)| *left == 0);
+        if let Some((_, takes_effect)) = hang {
+            if takes_effect {
+                operation(&mut self.0.lock().unwrap().objects);
+            }
+            return std::future::pending().await;
+        }
+        self.0.lock().unwrap().hang.iter_mut().for_each(|(left, _)| *left -= 1);
+        self.operate(operation).await
     }
 
     async fn operate<T>(&self, operation: impl FnOnce(&mut Objects) -> Option<T>) -> io::Result<T> {
@@ -85,6 +133,7 @@ impl Storage for ModelStorage {
     async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         self.operate(|objects| {
             let listed = objects.range(format!("{folder}/")..format!("{folder}0"));
+            let listed = listed.filter(|(path, _)| !path[folder.len() + 1..].contains('/'));
             Some(listed.map(|(path, bytes)| (path.clone(), bytes.len() as u64)).collect())
         })
         .await
@@ -98,8 +147,13 @@ impl Storage for ModelStorage {
     }
 
     async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        let insert = |objects: &mut Objects| Some(objects.insert(path.to_string(), bytes));
-        self.operate(insert).await.map(drop)
+        let exists = self.0.lock().unwrap().objects.contains_key(path);
+        self.0.lock().unwrap().written.insert(path.to_string(), Instant::now());
+        let insert = |objects: &mut Objects| {
+            objects.insert(path.to_string(), bytes);
+            Some(())
+        };
+        self.change(exists, insert).await
     }
 
     async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>> {
@@ -111,7 +165,11 @@ impl Storage for ModelStorage {
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
-        self.operate(|objects| objects.remove(path)).await.map(drop)
+        let is_locked = {
+            let contents = self.0.lock().unwrap();
+            (contents.written.get(path)).is_some_and(|written| written.elapsed() < contents.lock)
+        };
+        self.change(is_locked, |objects| objects.remove(path).map(drop)).await
     }
 }
 

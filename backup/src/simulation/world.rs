@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// 2026-01-31T09:30:00Z.
 const EPOCH: Timestamp = Timestamp(1_769_851_800_000_000);
-/// More keys than the first page of a proof has, so that it needs several.
+/// More keys than the first page of a comparison has, so that it needs several.
 const KEYS: u8 = 80;
 const USERS: u8 = 3;
 
@@ -55,6 +55,27 @@ pub(crate) struct History {
     pub users: Users,
     pub auth_revision: u64,
     pub compact_revision: i64,
+    /// The changes of users, as ringd logs them.
+    pub user_changes: Vec<UserChange>,
+    pub witnesses: Vec<ModelWitness>,
+}
+
+pub(crate) struct UserChange {
+    pub revision: i64,
+    pub instant: Instant,
+    pub auth_revision: u64,
+    pub user: u8,
+    pub password: Option<u8>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ModelWitness {
+    pub request_id: u64,
+    /// The numbers of operations and of changes of users before it.
+    pub operations: usize,
+    pub user_changes: usize,
+    /// Whether the member has the changes after it.
+    pub is_continued: bool,
 }
 
 pub(crate) struct World {
@@ -66,6 +87,11 @@ pub(crate) struct World {
     /// Since when calls time out and streams are silent, if they do.
     pub partitioned_since: Option<Instant>,
     pub fails_snapshots: bool,
+    /// Whether the member reports its metadata changes, or has only the calls of etcd.
+    pub is_ringd: bool,
+    /// The number of witnesses in all histories, and of the pages of keys that were read.
+    pub witness_count: u64,
+    pub page_count: usize,
     /// Whether every read of a page is preceded by writes, and by a compaction at the last of them.
     pub compacts_before_pages: bool,
     /// Every state that the cluster has had, with the instant from which it had it.
@@ -105,6 +131,8 @@ impl History {
             users: Users::new(),
             auth_revision: 1,
             compact_revision: 0,
+            user_changes: Vec::new(),
+            witnesses: Vec::new(),
         }
     }
 
@@ -159,6 +187,13 @@ impl History {
                 self.users.remove(&user);
                 self.users.extend(password.map(|password| (user, password)));
                 self.auth_revision += 1;
+                self.user_changes.push(UserChange {
+                    revision: revision - 1,
+                    instant: Instant::now(),
+                    auth_revision: self.auth_revision,
+                    user,
+                    password,
+                });
             }
         }
         if !events.is_empty() {
@@ -169,7 +204,7 @@ impl History {
 }
 
 impl World {
-    pub(super) fn new(random: StdRng) -> World {
+    pub(super) fn new(random: StdRng, is_ringd: bool) -> World {
         let history = History::new();
         World {
             random,
@@ -179,6 +214,9 @@ impl World {
             incarnation: 0,
             partitioned_since: None,
             fails_snapshots: false,
+            is_ringd,
+            witness_count: 0,
+            page_count: 0,
             compacts_before_pages: false,
             clock_steps: vec![(Instant::now(), EPOCH)],
             changed: Rc::default(),
@@ -203,13 +241,25 @@ impl World {
 
     pub(super) fn restart_member(&mut self) {
         self.incarnation += 1;
+        // Every other restart loses the log of changes. The rest stand for a failover.
+        if self.incarnation % 2 == 1 {
+            self.forget_changes();
+        }
         self.changed.notify_waiters();
     }
 
-    /// Restores the cluster to its state after the first `kept` operations. The raft term does not give that away.
+    pub(super) fn forget_changes(&mut self) {
+        (self.history.witnesses.iter_mut()).for_each(|witness| witness.is_continued = false);
+    }
+
+    /// Restores the cluster to its state after the first `kept` operations. The raft term does not give that away, and
+    /// as in a copy of a disk the witnesses up to there remain.
     pub(super) fn restore(&mut self, kept: usize) {
         let old = std::mem::replace(&mut self.history, History::new());
         (old.operations[..kept].iter()).for_each(|operation| self.history.apply(*operation));
+        self.history.witnesses = old.witnesses;
+        self.history.witnesses.retain(|witness| witness.operations <= kept);
+        self.forget_changes();
         self.states.push((Instant::now(), self.history.state()));
         self.restart_member();
     }

@@ -1,6 +1,6 @@
 //! Standby clusters: `ringctl replicate`, `switchover` and `promote`.
 //!
-//! A [`replicator`] follows one member of the source at a time, with the connection, the watch and the proof of the
+//! A [`replicator`] follows one member of the source at a time, with the connection, the watch and the check of the
 //! continuous backup. It queues what it reads in the [`outbox`], and the [`sender`] appends that to the destination in
 //! pipelined batches. All its progress is stored in the destination, so any process can continue at any time.
 
@@ -46,6 +46,7 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
         let render = move || StatusPages {
             metrics: metrics.render(),
             readiness: None,
+            backup: None,
         };
         serve(address, render).await?;
     }

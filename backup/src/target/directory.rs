@@ -1,6 +1,6 @@
 //! A directory as a backup target. Files are private to their owner, and are synced before they get their final names.
 
-use super::{FULL_EXTENSION, SEGMENT_EXTENSION, Storage, Upload, unless_missing};
+use super::{CLAIM_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, SEGMENT_EXTENSION, Storage, Upload, unless_missing};
 use crate::blocking;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,7 +21,8 @@ pub(crate) struct BackupDirectory(PathBuf);
 struct UnfinishedTempFile {
     file: NamedTempFile,
     root: PathBuf,
-    path: PathBuf,
+    /// Relative to `root`.
+    path: String,
 }
 
 #[async_trait]
@@ -110,7 +111,8 @@ impl BackupDirectory {
             let entry = entry?;
             let name = entry.file_name().display().to_string();
             // A foreign entry is not examined, because that can fail, as for a link that loops.
-            if (name.ends_with(SEGMENT_EXTENSION) || name.ends_with(FULL_EXTENSION))
+            let extensions = [SEGMENT_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, CLAIM_EXTENSION];
+            if extensions.iter().any(|extension| name.ends_with(extension))
                 && let Some(metadata) = unless_missing(fs::metadata(entry.path()))?
             {
                 files.push((format!("{folder}/{name}"), metadata.len()));
@@ -134,15 +136,15 @@ impl BackupDirectory {
         Ok(UnfinishedTempFile {
             file: NamedTempFile::with_prefix_in(PARTIAL_PREFIX, &self.0)?,
             root: self.0.clone(),
-            path: self.0.join(path),
+            path: path.to_string(),
         })
     }
 
     fn remove_file(&self, path: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(path))?;
-        if let Some((folder, _)) = path.split_once('/') {
+        for (end, _) in path.rmatch_indices('/') {
             // Remove the folder if it is now empty; the error for a non-empty one is ignored.
-            let _ = fs::remove_dir(self.0.join(folder));
+            let _ = fs::remove_dir(self.0.join(&path[..end]));
         }
         Ok(())
     }
@@ -156,14 +158,17 @@ impl UnfinishedTempFile {
 
     fn persist(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
-        let folder = self.path.parent().unwrap_or(&self.root);
-        match DirBuilder::new().mode(0o700).create(folder) {
-            Ok(()) => sync(&self.root)?,
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
+        let mut folder = self.root.clone();
+        for (end, _) in self.path.match_indices('/') {
+            let parent = std::mem::replace(&mut folder, self.root.join(&self.path[..end]));
+            match DirBuilder::new().mode(0o700).create(&folder) {
+                Ok(()) => sync(&parent)?,
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
         }
-        self.file.persist(&self.path)?;
-        sync(folder)
+        self.file.persist(self.root.join(&self.path))?;
+        sync(&folder)
     }
 }
 

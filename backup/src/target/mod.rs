@@ -1,6 +1,6 @@
 //! Where a backup is stored: a directory or an S3 bucket.
 //!
-//! Paths are relative to the target and have at most one folder. A write is atomic, and durable once it returns.
+//! Paths are relative to the target and have at most two folders. A write is atomic, and durable once it returns.
 
 mod directory;
 mod s3;
@@ -19,6 +19,8 @@ use std::sync::Arc;
 /// The extensions of the objects that a listing must include.
 pub(crate) const SEGMENT_EXTENSION: &str = ".segment";
 pub(crate) const FULL_EXTENSION: &str = ".full";
+pub(crate) const HEAD_EXTENSION: &str = ".head";
+pub(crate) const CLAIM_EXTENSION: &str = ".claim";
 
 #[derive(Clone)]
 pub struct BackupTarget {
@@ -106,8 +108,12 @@ impl BackupTarget {
         }
     }
 
+    /// A target that replaces no object refuses the repetition of a write whose response was lost. That is no error.
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
-        let result = self.storage.write(path, bytes).await;
+        let result = self.storage.write(path, bytes.clone()).await;
+        if result.as_ref().is_err_and(is_refusal) && self.storage.read(path, None).await.ok() == Some(bytes) {
+            return Ok(());
+        }
         result.map_err(self.failure(Error::WRITE, path))
     }
 
@@ -125,8 +131,13 @@ impl BackupTarget {
 
     /// Deletes an object, if it exists.
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
-        let result = unless_missing(self.storage.delete(path).await);
-        result.map(drop).map_err(self.failure("delete", path))
+        match unless_missing(self.storage.delete(path).await) {
+            Err(error) if is_refusal(&error) => Err(Error::Undeletable {
+                object: path.to_string(),
+                cause: error.to_string(),
+            }),
+            result => result.map(drop).map_err(self.failure("delete", path)),
+        }
     }
 
     fn failure(&self, operation: &'static str, path: &str) -> impl FnOnce(io::Error) -> Error {
@@ -161,6 +172,10 @@ fn is_mistyped(path: &str) -> bool {
 /// Whether a read failed because of the file itself, as with a bad sector, so that other objects may still be readable.
 fn is_unreadable(error: &io::Error) -> bool {
     ringd_disk::disk::is_medium_error(error) || error.kind() == io::ErrorKind::IsADirectory
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

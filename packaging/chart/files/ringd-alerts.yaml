@@ -143,6 +143,16 @@ groups:
         annotations:
           summary: "the backup of {{ $labels.job }} began a new timeline; the cluster may have lost its data"
           manual: docs/runbooks/backup-stale.md
+      - alert: RingdBackupUnproven
+        expr: >-
+          ringd_backup_proof_failed{job!=""} > 0
+          or time() - (ringd_backup_last_proof_timestamp_seconds{job!=""} != 0) > 2 * 86400
+          or ringd_backup_last_proof_timestamp_seconds{job!=""}
+          + ringd_backup_last_proof_timestamp_seconds{job!=""} offset 6h == 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the backup of {{ $labels.job }} has failed its proof, or has not passed one in time"
+          manual: docs/runbooks/backup-stale.md
       - alert: RingdStandbyClusterLags
         expr: min by (namespace, job) (ringd_replicate_lag_seconds{job!=""}) > 60
         for: 1m

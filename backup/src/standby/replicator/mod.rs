@@ -201,7 +201,7 @@ impl<'a, C: Connection> Replicator<'a, C> {
         let member = client.to_member(&self.clusters.spool_directory);
         // A watch reports refused credentials only as a text.
         identify(&client).await?;
-        // As in the backup, this idle watch shows that every response comes from the process that gave the proof.
+        // As in the backup, this idle watch shows that every response comes from the process that was checked.
         let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
         let follow = async {
             let snapshot = tokio::select! {

@@ -1,4 +1,4 @@
-//! Brings the destination to a revision from which a member can be followed: by the initial copy, or by a proof.
+//! Brings the destination to a revision from which a member can be followed: by the initial copy, or by a check.
 
 use super::Replicator;
 use crate::format::BackupPosition;
@@ -6,9 +6,9 @@ use crate::limits::STANDBY_CALL_TIMEOUT;
 use crate::run::backlog::Backlog;
 use crate::run::cluster::{Database, Member};
 use crate::run::connection::Connection;
+use crate::run::continuity::{check_history, compare_keys};
 use crate::run::journal::{Interruption, check_poll};
 use crate::run::progress::{StepProgress, logged};
-use crate::run::proof::{check_history, compare_keys};
 use crate::run::reader::{poll, while_connected};
 use crate::standby::clusters::identify;
 use crate::standby::copy::{SnapshotHistory, SnapshotMetadata};
@@ -43,7 +43,7 @@ impl<C: Connection> Replicator<'_, C> {
         }
         check_history(&position, &first)?;
         let standby = destination.to_member(&self.clusters.spool_directory);
-        let backlog = Backlog::after(position.revision);
+        let backlog = Backlog::after(position.revision, &Default::default());
         let compared = compare_keys(member, &standby, &backlog, &self.initial.prefixes);
         while_connected(&standby, backlog.collect_during(member, compared)).await??;
         // A compaction may have removed these revisions from the source by now.

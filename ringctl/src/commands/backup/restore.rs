@@ -24,7 +24,7 @@ pub(crate) struct Restore {
     /// The file to write; an existing one is kept under another name, unless it is an earlier output and not newer
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Restore although users or roles changed after the last full backup before that moment
+    /// Restore although the backup lacks a change of users before that moment, such as a password in etcd
     #[arg(long)]
     allow_stale_users: bool,
     /// Do nothing if this path exists, such as a member's WAL; for init containers

@@ -4,7 +4,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal::StopSignals;
 use crate::online::{go, log};
-use crate::source::TargetFlags;
+use crate::source::{IdentityFlags, TargetFlags};
 use ringd_backup::Recipients;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;
@@ -28,6 +28,9 @@ pub(crate) struct BackupRunArgs {
     /// Time between full backups
     #[arg(long, default_value = "24h")]
     full_interval: String,
+    /// Time between proofs, which restore the latest moment and compare it with the cluster
+    #[arg(long, default_value = "24h")]
+    proof_interval: String,
     /// Longest time that a revision waits before it is stored
     #[arg(long, default_value = "5s")]
     flush_interval: String,
@@ -40,9 +43,11 @@ pub(crate) struct BackupRunArgs {
     /// Directory with space for a temporary copy of the database; by default TMPDIR or /var/tmp
     #[arg(long)]
     spool_dir: Option<PathBuf>,
-    /// IP:PORT on which to serve /metrics and /readyz
+    /// IP:PORT on which to serve /metrics, /readyz and POST /proof
     #[arg(long)]
     listen_metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    identities: IdentityFlags,
     #[command(flatten)]
     target: TargetFlags,
 }
@@ -52,6 +57,8 @@ impl BackupRunArgs {
         let options = Options {
             flush_interval: interval("flush-interval", &self.flush_interval)?,
             full_interval: interval("full-interval", &self.full_interval)?,
+            proof_interval: interval("proof-interval", &self.proof_interval)?,
+            identities: self.identities.load()?,
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
             replaced_clusters: cluster_ids(&self.replaces_cluster)?,

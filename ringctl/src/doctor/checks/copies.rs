@@ -11,6 +11,8 @@ use ringd_state_machine::state_table::ClusterRole;
 const COPY_LAG_SECONDS: f64 = 60.0;
 /// How long a break in a backup's timeline stays a finding, as in the alert rules.
 const TIMELINE_BREAK_SECONDS: f64 = 3600.0;
+/// The age of a backup's last proof that is a finding, as in the alert rules.
+const PROOF_AGE_SECONDS: f64 = 2.0 * 86_400.0;
 
 const FENCED: Condition = Condition {
     severity: Severity::Critical,
@@ -59,6 +61,12 @@ const BROKEN: Condition = Condition {
     severity: Severity::Warning,
     summary: "A backup began a new timeline",
     cure: "Unless you restored the cluster, check that it has its keys before the earlier timeline expires.",
+    runbook: "docs/runbooks/backup-stale.md",
+};
+const UNPROVEN: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "A backup is not proven",
+    cure: "Read the log of `ringctl backup run`, remove the cause, and request another proof.",
     runbook: "docs/runbooks/backup-stale.md",
 };
 
@@ -128,6 +136,13 @@ fn judge(url: &str, scrape: &Scrape, (condition, lag): (Condition, &str), outcom
     let fenced = ["ringd_replicate_source_fenced", "ringd_backup_source_fenced"];
     if let Some(name) = fenced.iter().find(|name| scrape.value(name) > Some(0.0)) {
         outcome.add(FOLLOWS_FENCED, format!("{url}: {name} is 1"));
+    }
+    let passed = scrape.value("ringd_backup_last_proof_timestamp_seconds");
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+    if scrape.value("ringd_backup_proof_failed") > Some(0.0) {
+        outcome.add(UNPROVEN, format!("{url}: the last proof failed"));
+    } else if passed.is_some_and(|passed| passed > 0.0 && now - passed > PROOF_AGE_SECONDS) {
+        outcome.add(UNPROVEN, format!("{url}: no proof has passed for two days"));
     }
     let since_break = scrape.value("ringd_backup_break_age_seconds");
     if let Some(age) = since_break.filter(|age| *age < TIMELINE_BREAK_SECONDS) {

@@ -57,8 +57,8 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
     }
     assert_succeeds(backup.run("verify", &[]));
 
-    // Without the backup's `head` file, nothing shows that the last segment is missing.
-    let head = last.with_file_name("head");
+    // Without the backup's heads, nothing shows that the last segment is missing.
+    let head = last.with_file_name("heads");
     let moves = [(&head, backup.path("head")), (last, backup.path("last"))];
     moves.iter().for_each(|(path, away)| fs::rename(path, away).unwrap());
     let warning = assert_succeeds(backup.restore(&[])).error;

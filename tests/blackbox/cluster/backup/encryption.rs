@@ -68,7 +68,7 @@ fn encrypted_backup_never_goes_on_in_plain_text() {
     backup.wait_for_revision(put(&server, "key", "value"));
     backup.stop();
     assert_refused(&[]);
-    fs::remove_file(backup.objects("full")[0].with_file_name("head")).unwrap();
+    fs::remove_dir_all(backup.objects("full")[0].with_file_name("heads")).unwrap();
     assert_refused(&[]);
     assert_eq!(backup.timelines().len(), 1);
 

@@ -50,6 +50,7 @@ pub fn assert_succeeds(output: CommandOutput) -> CommandOutput {
 pub struct BackupFixture {
     pub url: String,
     pub environment: Vec<(&'static str, String)>,
+    pub flush_interval: &'static str,
     pub scratch: TempDir,
     metrics_port: ReservedPort,
     process: Option<Child>,
@@ -62,6 +63,7 @@ impl BackupFixture {
         BackupFixture {
             url: scratch.path().join("target").display().to_string(),
             environment: Vec::new(),
+            flush_interval: "100ms",
             scratch,
             metrics_port: ReservedPort::reserve(),
             process: None,
@@ -83,7 +85,10 @@ impl BackupFixture {
             .append(true)
             .open(self.path("log"))
             .unwrap();
-        let mut command = self.command("run", &["--endpoints", endpoints, "--flush-interval=100ms"]);
+        let mut command = self.command(
+            "run",
+            &["--endpoints", endpoints, "--flush-interval", self.flush_interval],
+        );
         command.arg(format!("--listen-metrics=127.0.0.1:{}", self.metrics_port.number()));
         command.env("TMPDIR", self.scratch.path()).args(flags).stderr(log);
         self.process = Some(command.spawn().unwrap());
@@ -129,6 +134,14 @@ impl BackupFixture {
         let address = format!("127.0.0.1:{}", self.metrics_port.number());
         wait::until("the metrics port", || TcpStream::connect(&address).ok());
         http::request(&address, "GET", path).body
+    }
+
+    /// Requests a proof, and returns whether it has passed.
+    pub fn prove(&self) -> bool {
+        let before = self.metric("proofs_total");
+        http::request(&format!("127.0.0.1:{}", self.metrics_port.number()), "POST", "/proof");
+        self.wait_for_metric("proofs_total", before + 1.0);
+        self.metric("proof_failed") == 0.0
     }
 
     pub fn metric(&self, name: &str) -> f64 {

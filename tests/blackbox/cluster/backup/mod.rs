@@ -9,6 +9,7 @@ pub mod harness;
 mod history;
 mod memory;
 mod progress;
+mod proof;
 mod renewal;
 mod replaced;
 mod revert;

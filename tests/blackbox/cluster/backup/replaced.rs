@@ -58,7 +58,7 @@ fn timeline_continues_on_a_cluster_that_is_compacted_at_its_last_revision() {
         let server = Server::start(program, &["--bcrypt-cost=4"]);
         control(&server, "user add ann:secret");
         let mut backup = BackupFixture::of(&server, &[]);
-        // More keys than the first page of the proof has.
+        // More keys than the first page of the comparison has.
         let revision = (0..70).map(|key| put(&server, &key.to_string(), "")).max().unwrap();
         backup.wait_for_revision(revision);
         backup.stop();

@@ -37,6 +37,12 @@ fn metrics_of_copies_are_judged_as_by_the_alerts() {
         (replicator, "ringd_replicate_source_fenced 1", "keys that have moved"),
         (backup, "ringd_backup_age_seconds 61", "A backup is stale"),
         (backup, "ringd_backup_break_age_seconds 5", "began a new timeline"),
+        (backup, "ringd_backup_proof_failed 1", "the last proof failed"),
+        (
+            backup,
+            "ringd_backup_last_proof_timestamp_seconds 5",
+            "no proof has passed",
+        ),
         ("", "up 1", "another program's metrics"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
