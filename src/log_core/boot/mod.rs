@@ -84,8 +84,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         None => open_pages(disk, &boot)?,
     };
     let began = Instant::now();
-    let (state, migration, padding_bytes) = restore(disk, &store, boot.lessor, boot.decoders)?;
-    store.padding_bytes = padding_bytes;
+    let (state, migration, totals) = restore(disk, &store, boot.lessor, boot.decoders)?;
+    store.totals = totals;
     tracing::info!(
         keys = state.keys().keys(),
         revisions = state.keys().revisions(),

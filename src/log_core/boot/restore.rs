@@ -14,7 +14,7 @@ use ringd_state_machine::state::lease::LessorConfig;
 use ringd_state_machine::state::{RestoreError, State, StateRestorer};
 use ringd_storage::pages::{
     Corrupt, FatalStoreError, FileFormatMigration, KeyVersionHeader, LeafDecodeOutcome, MetadataTreeScan, PageCache,
-    PageStore, ReadFailure, Root, StartupLeafScan, TreeId, TreeScanProgress, UnverifiedLeafPages,
+    PageStore, ReadFailure, RecordTotals, Root, StartupLeafScan, TreeId, TreeScanProgress, UnverifiedLeafPages,
 };
 use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -25,19 +25,19 @@ use std::thread::Scope;
 const RESTORE_KEY_BYTES: usize = 8 << 20;
 
 /// Rebuilds the state from the page store's newest checkpoint. Also returns the large values that are still in the
-/// uncompressed format 1, and [`PageStore::padding_bytes`].
+/// uncompressed format 1, and [`PageStore::totals`].
 pub(super) fn restore<D: Disk>(
     disk: &mut D,
     store: &PageStore,
     lessor: LessorConfig,
     decoders: usize,
-) -> Result<(State, FileFormatMigration, u64), BootError> {
+) -> Result<(State, FileFormatMigration, RecordTotals), BootError> {
     let root = store.root().clone();
     let mut restore = StateRestorer::new(lessor, &root);
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
-    let (migration, padding_bytes) = std::thread::scope(|scope| {
+    let (migration, totals) = std::thread::scope(|scope| {
         let decoders = (0..decoders).map_while(|number| LeafPageDecoderThread::start(scope, number));
         let mut records = IndexRebuildPipeline {
             store,
@@ -49,12 +49,12 @@ pub(super) fn restore<D: Disk>(
             spare: Vec::new(),
         };
         let result = records.run(disk);
-        let padding_bytes = records.scan.padding_bytes();
+        let totals = records.scan.totals();
         // Leave no disk operation in flight, even after an error.
         let migration = records.scan.stop(store, disk);
-        result.map(|()| (migration, padding_bytes))
+        result.map(|()| (migration, totals))
     })?;
-    Ok((restore.finish(), migration, padding_bytes))
+    Ok((restore.finish(), migration, totals))
 }
 
 fn restore_tree<D: Disk>(

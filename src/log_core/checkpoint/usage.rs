@@ -6,6 +6,7 @@ use crate::limits::pages::{PADDING_FACTOR, RESERVE_TOMBSTONES_BYTES_MAX};
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::state::State;
+use ringd_state_machine::state::quota::LEASE_BYTES;
 use std::time::Duration;
 
 /// The bytes reserved for a tombstone in a leaf page, in addition to its key.
@@ -25,7 +26,21 @@ impl CheckpointScheduler {
         let stored = self.store.size();
         let empty = if stored <= SPARSE_BYTES_MAX { stored / 2 } else { 0 };
         self.size()
-            .saturating_sub(self.store.padding_bytes.max(empty) + self.added_by_readers())
+            .saturating_sub(self.store.totals.padding_bytes.max(empty) + self.added_by_readers())
+    }
+
+    /// An estimate of the length of a snapshot in etcd's format, which errs on the high side. Compacted records count
+    /// until a checkpoint has deleted them.
+    pub(crate) fn uncompressed_size(&self, state: &State) -> u64 {
+        /// The meta pages, the free list, and a page for each bucket.
+        const EMPTY_BYTES: u64 = 64 << 10;
+        let stored = self.store.totals.exported_bytes;
+        // A user or role is stored under its name, which its value repeats.
+        let metadata = state.lessor().len() * LEASE_BYTES + 2 * state.accounts().stored_bytes();
+        let unstored = self.unstored().growth;
+        // The margin on the stored records covers the branch pages, and leaves that begin elsewhere than estimated. The
+        // sizes of the others are unknown, so they get the padding of the worst size.
+        EMPTY_BYTES + metadata as u64 + stored + stored / 64 + unstored + unstored / 4
     }
 
     /// Counts bytes that apply has added to the state.

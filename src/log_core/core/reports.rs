@@ -68,6 +68,7 @@ impl LogCore {
             applied_index: self.cx.state.applied_index(),
             size,
             size_in_use,
+            uncompressed_size: checkpoints.uncompressed_size(&self.cx.state),
             alarms,
             members: members.iter().cloned().collect(),
             features: self.membership.features().usable(members),

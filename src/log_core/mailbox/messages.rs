@@ -494,6 +494,8 @@ pub struct Status {
     pub size: u64,
     /// `size` without the free pages.
     pub size_in_use: u64,
+    /// An estimate of the length of a snapshot in etcd's format.
+    pub uncompressed_size: u64,
     /// Whether a compaction is removing its records from the index.
     pub is_compacting: bool,
     /// The alarms raised.

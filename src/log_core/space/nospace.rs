@@ -126,7 +126,7 @@ impl StorageSpaceTracker {
         let index_bytes = charged_index_bytes(state, &self.memory) as u64;
         // Unlike `charged_size`, this counts a tiny page file in full. The margin of a tiny quota is less than a page,
         // so the alarm would otherwise be raised and disarmed in turns.
-        let uncharged = checkpoints.store().padding_bytes + checkpoints.added_by_readers();
+        let uncharged = checkpoints.store().totals.padding_bytes + checkpoints.added_by_readers();
         let size = checkpoints.size().saturating_sub(uncharged);
         let fits_quota = (self.quota_bytes).is_none_or(|quota| has_margin(size, quota));
         let fits_index = has_margin(index_bytes, self.memory.index_max as u64);

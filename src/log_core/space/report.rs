@@ -58,7 +58,7 @@ pub(crate) fn expected_lack(
     let index_max = report.index_bytes_max.map_or(usize::MAX, |max| max as usize);
     let index = charged_within(state, index_max);
     let expected = report.exceeded_by(
-        size_in_use.saturating_sub(checkpoints.store().padding_bytes),
+        size_in_use.saturating_sub(checkpoints.store().totals.padding_bytes),
         index as u64,
     );
     (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))

@@ -24,11 +24,8 @@
 //! Keys are 1 to 32 768 bytes long and sorted bytewise. A bucket's value is `root u64, sequence u64`. Root 0 means an
 //! inline bucket: a small leaf, including its header, follows in the value itself.
 
-/// The page size of written files. The reader uses the size in the meta page.
-pub(super) const PAGE_BYTES: usize = 4096;
-/// The maximum size of a leaf with several elements, including overflow pages. Single-page leaves would waste much
-/// space on values of half a page or more.
-pub(super) const LEAF_BYTES: usize = 8 * PAGE_BYTES;
+pub(super) use crate::limits::bbolt::{LEAF_BYTES, PAGE_BYTES};
+
 /// The page sizes of the platforms on which bbolt runs.
 pub(super) const PAGE_BYTES_RANGE: std::ops::RangeInclusive<usize> = 1024..=65_536;
 /// Length of a page's header.
@@ -245,6 +242,12 @@ pub fn is_database(start: &[u8]) -> bool {
     let has_magic =
         |page: usize| start.get(page + PAGE_HEADER..page + PAGE_HEADER + 4) == Some(&MAGIC.to_le_bytes()[..]);
     has_magic(0) || has_magic(PAGE_BYTES)
+}
+
+/// The least length of a database that begins with `start`, if its first meta page is valid.
+pub fn announced_length(start: &[u8]) -> Option<u64> {
+    let meta = Meta::decode(start.get(PAGE_HEADER..)?.first_chunk()?).ok()?;
+    Some(meta.pages.saturating_mul(meta.page_bytes.into()))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ mod tree;
 mod writer;
 
 pub use error::ReadError;
-pub use format::is_database;
+pub use format::{announced_length, is_database};
 pub use reader::cursor::{BucketElement, Cursor, ValueOrBucket};
 pub use reader::{Bucket, File};
 pub use source::{DiskFile, DiskFileSource, FileByteSource};

@@ -1,5 +1,10 @@
 //! Limits for bbolt files.
 
+/// The page size of written files. The reader uses the size in the meta page.
+pub(crate) const PAGE_BYTES: usize = 4096;
+/// The maximum size of a leaf with several elements, including overflow pages. Single-page leaves would waste much
+/// space on values of half a page or more.
+pub(crate) const LEAF_BYTES: usize = 8 * PAGE_BYTES;
 /// Maximum length of a key or bucket name. Same as bbolt.
 pub(crate) const KEY_BYTES_MAX: usize = 32_768;
 /// Maximum length of a value that is read or written. bbolt allows 2 GiB, but ringd never stores values that large.

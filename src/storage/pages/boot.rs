@@ -13,6 +13,7 @@ use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionHeader, ParsedKeyVersion, not_a_record, parse};
 use super::root::Root;
 use super::store::{PageStore, read_outcome};
+use super::totals::RecordTotals;
 use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_READ_BYTES, PAGE_BYTES};
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskError, Operation};
@@ -34,7 +35,7 @@ pub struct StartupLeafScan {
     reading: Option<PageBatchRead>,
     spare: BufferPool,
     migration: FileFormatMigration,
-    padding_bytes: u64,
+    totals: RecordTotals,
 }
 
 /// A batch of leaf pages that the startup scan has read but not yet verified, in key order.
@@ -43,7 +44,7 @@ pub struct UnverifiedLeafPages {
     pages: LoadedPageBuffers,
     /// The ranges of this batch's records whose large values are still uncompressed (file format 1).
     migration: Cell<FileFormatMigration>,
-    padding_bytes: Cell<u64>,
+    totals: Cell<RecordTotals>,
 }
 
 /// The result of decoding a batch of leaf pages at startup.
@@ -60,10 +61,10 @@ impl UnverifiedLeafPages {
     /// Verifies the leaves and visits their records in order.
     pub fn heads(&self, mut visit: impl FnMut(KeyVersionHeader<'_>)) -> Result<LeafDecodeOutcome, Corrupt> {
         let mut migration = FileFormatMigration::default();
-        let mut padding_bytes = 0;
+        let mut totals = RecordTotals::default();
         for (index, address) in self.addresses.iter().enumerate() {
             let leaf = self.leaf(index, address)?;
-            padding_bytes += leaf.padding_bytes();
+            totals.add_leaf(leaf);
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(address))?;
                 if overflow_key_extent(&entry, &parsed).is_some() {
@@ -74,7 +75,7 @@ impl UnverifiedLeafPages {
             }
         }
         self.migration.set(migration);
-        self.padding_bytes.set(padding_bytes);
+        self.totals.set(totals);
         Ok(LeafDecodeOutcome::Complete)
     }
 
@@ -107,7 +108,7 @@ impl StartupLeafScan {
                 ..BufferPool::default()
             },
             migration: FileFormatMigration::default(),
-            padding_bytes: 0,
+            totals: RecordTotals::default(),
         };
         match (start.root, start.height) {
             (None, _) => {}
@@ -141,7 +142,7 @@ impl StartupLeafScan {
             addresses,
             pages,
             migration: Cell::default(),
-            padding_bytes: Cell::default(),
+            totals: Cell::default(),
         }))
     }
 
@@ -152,14 +153,14 @@ impl StartupLeafScan {
         self.migration
     }
 
-    /// [`PageStore::padding_bytes`] of the batches that were passed to `recycle`.
-    pub fn padding_bytes(&self) -> u64 {
-        self.padding_bytes
+    /// [`PageStore::totals`] of the batches that were passed to `recycle`.
+    pub fn totals(&self) -> RecordTotals {
+        self.totals
     }
 
     /// Reuses the buffers of a visited batch. Batches must be recycled in order.
     pub fn recycle(&mut self, batch: UnverifiedLeafPages) {
-        self.padding_bytes += batch.padding_bytes.get();
+        self.totals.add(batch.totals.get());
         self.migration.append(batch.migration.into_inner());
         for (buffer, _) in batch.pages.buffers {
             self.spare.put(buffer);
@@ -178,10 +179,10 @@ impl StartupLeafScan {
         self.await_reads(store, disk);
         let mut last: Option<(u32, VerifiedPageBytes)> = None;
         let mut migration = FileFormatMigration::default();
-        let mut padding_bytes = 0;
+        let mut totals = RecordTotals::default();
         for (index, address) in batch.addresses.iter().enumerate() {
             let leaf = batch.leaf(index, address).map_err(|source| corrupt(store, source))?;
-            padding_bytes += leaf.padding_bytes();
+            totals.add_leaf(leaf);
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| corrupt(store, not_a_record(address)))?;
                 migration.note(&parsed.head);
@@ -198,7 +199,7 @@ impl StartupLeafScan {
             }
         }
         batch.migration.set(migration);
-        batch.padding_bytes.set(padding_bytes);
+        batch.totals.set(totals);
         Ok(())
     }
 

@@ -51,6 +51,7 @@
 //! * The commit: `store` opens the file and tracks readers, and `store::checkpoint` has the phases. `rewrite` merges
 //!   the `changes` into a tree, `builder` fills the new nodes, and `output` queues their writes.
 //! * Space: `free` allocates and reclaims pages, which `runs` keeps as sets. `store::space` manages the disk blocks.
+//!   `totals` sums the records' padding and their uncompressed size.
 //! * Defragmentation: `store::defragment` orders the steps, and `defragmentation` selects the pages of each.
 //! * Compression: `compression` has LZ4 and the dictionaries, and `migration` finds old, uncompressed values.
 //! * Reading: `root` looks up, `scan` and `leaf_cursor` iterate, and `boot` reads all leaves at startup. `merged_read`
@@ -105,6 +106,7 @@ mod store;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
+mod totals;
 
 pub use boot::{LeafDecodeOutcome, StartupLeafScan, UnverifiedLeafPages};
 pub use cache::{CacheUsage, PageCache};
@@ -136,3 +138,4 @@ pub use stream::{
     InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, StreamDefect,
     VerifiedPageStream,
 };
+pub use totals::RecordTotals;

@@ -12,6 +12,7 @@ use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocatio
 use super::node::Node;
 use super::page::{ExtentRef, PageAddress, StoredPageKind, TreeId, pages_for};
 use super::resident::SharedResidentPages;
+use super::totals::RecordTotals;
 use crate::limits::pages::{CATCH_UP_WRITING_BYTES, CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::crc::{crc32c, crc32c_append};
@@ -62,8 +63,9 @@ pub(super) struct CheckpointPageWriter {
     pub freed: Vec<FreedPageRange>,
     /// Pages written so far.
     pub pages_written: u32,
-    /// The change of the padding in the records' extents, in bytes.
-    pub padding_change: i64,
+    /// The leaves of records that were written so far, and those that they replace.
+    pub added: RecordTotals,
+    pub removed: RecordTotals,
     /// Pages at or above this number are moved towards the start of the file, up to the checkpoint's limit.
     pub relocate_from: u32,
     pub relocate_budget: u32,
@@ -100,7 +102,8 @@ impl CheckpointPageWriter {
             resident,
             freed: Vec::new(),
             pages_written: 0,
-            padding_change: 0,
+            added: RecordTotals::default(),
+            removed: RecordTotals::default(),
             relocate_from: u32::MAX,
             relocate_budget: 0,
             merges_extents: false,
@@ -159,7 +162,7 @@ impl CheckpointPageWriter {
         };
         self.resident.insert(address, bytes);
         if matches!(kind, StoredPageKind::Node { tree, level: 0 } if tree == TreeId::Records as u8) {
-            self.padding_change += Node::new(bytes).padding_bytes() as i64;
+            self.added.add_leaf(Node::new(bytes));
         }
         if let (Some(owners), StoredPageKind::Node { tree, level }) = (&mut self.owners, kind) {
             PageOwner::list(page, tree, level, Node::new(bytes), owners);

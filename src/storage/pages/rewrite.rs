@@ -282,7 +282,7 @@ impl BTreeRewriter {
         };
         out.free(child.page, 1, child.generation);
         if level == 0 && self.tree == TreeId::Records {
-            out.padding_change -= Node::new(block.bytes()).padding_bytes() as i64;
+            out.removed.add_leaf(Node::new(block.bytes()));
         }
         if let Some(frame) = self.frames.last_mut() {
             frame.next += 1;

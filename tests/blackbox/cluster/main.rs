@@ -74,6 +74,7 @@ mod states;
 mod tls;
 mod tools;
 mod trial;
+mod uncompressed_size;
 mod unfit_members;
 mod upgrade_rollback;
 mod urls;

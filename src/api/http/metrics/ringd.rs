@@ -40,6 +40,10 @@ pub(super) fn put(text: &mut MetricsText, settings: &ApiSettings, status: Option
     if let Some(status) = status {
         put_group_commits(text, status);
         put_deltas(text, status);
+        let help = "A slightly high estimate of the size of a snapshot, which has the data and its history in etcd's \
+                    uncompressed format.";
+        let size = status.uncompressed_size as f64;
+        text.single("ringd_uncompressed_size_bytes", Gauge, help, size);
         let since = settings
             .member
             .log_core_epoch

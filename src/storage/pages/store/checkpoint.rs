@@ -790,7 +790,8 @@ impl PageStore {
         out.freed
             .iter()
             .for_each(|freed| out.resident.remove(freed.start, freed.length));
-        self.padding_bytes = self.padding_bytes.saturating_add_signed(out.padding_change);
+        self.totals.add(out.added);
+        self.totals.subtract(out.removed);
         self.space = out.space;
         self.has_aborted = reclaims_only;
         self.space.pending.push(PagesFreedByCommit {

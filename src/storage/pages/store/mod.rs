@@ -25,6 +25,7 @@ use super::meta::{self, FORMAT_PLAIN, MetaPageContents, SelectedMetaPage};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, TREE_COUNT, checksum};
 use super::resident::{ResidentSetSize, SharedResidentPages};
 use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
+use super::totals::RecordTotals;
 use crate::limits::pages::{
     BOOT_LEAVES, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
 };
@@ -161,8 +162,8 @@ pub struct PageStore {
     /// The WAL version that commits record.
     pub(super) wal_version: u32,
     pub(super) dictionaries: DictionaryTable,
-    /// The bytes of the records' extents that hold no value. It is not stored, so the startup scan has to supply it.
-    pub padding_bytes: u64,
+    /// The sums over all records. They are not stored, so the startup scan has to supply them.
+    pub totals: RecordTotals,
     /// The value encoder; `None` while compression is off, and while a compression job or a checkpoint has it.
     pub(super) encoder: Option<Box<ValueCompressor>>,
     pub(super) meta_slot: usize,
@@ -330,7 +331,7 @@ impl PageStore {
             offloads_builds: false,
             dead: false,
             sizes: (0, 0),
-            padding_bytes: 0,
+            totals: RecordTotals::default(),
             space_return_off: false,
             extra_headroom: 0,
             planned_headroom: 0,
