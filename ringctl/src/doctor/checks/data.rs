@@ -87,6 +87,14 @@ const QUOTA: Condition = Condition {
            space.",
     runbook: "docs/runbooks/database-full.md",
 };
+const ETCD_QUOTA: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The uncompressed data is outgrowing etcd's quota",
+    cure: "ringd is not affected, but etcd would raise NOSPACE after a switch back or a restore. Raise \
+           --quota-backend-bytes, or delete keys and run `ringctl compaction latest`. Snapshots need this much disk \
+           space too. If you will not return to etcd, pass --skip=etcd-quota.",
+    runbook: "docs/runbooks/database-full.md",
+};
 const PREFIX_QUOTA: Condition = Condition {
     severity: Severity::Warning,
     summary: "A prefix has nearly filled its quota",
@@ -236,6 +244,28 @@ pub(super) fn quota(exam: &Examination, outcome: &mut Outcome) {
             outcome.add(PREFIX_QUOTA, usage.to_string());
         }
     }
+}
+
+/// ringd counts compressed values against the quota, and etcd would count them in full.
+pub(super) fn etcd_quota(exam: &Examination, outcome: &mut Outcome) {
+    outcome.has_no_subject = !exam.cluster_probe.probes().any(Probe::is_ringd);
+    outcome.each(exam, ETCD_QUOTA, |seen| {
+        let probe = seen.probe()?;
+        let metrics = probe.metrics()?;
+        let Some(quota) = probe.quota().filter(|_| probe.is_ringd()) else {
+            return Ok(None);
+        };
+        let size = metrics.value("ringd_uncompressed_size_bytes");
+        let size = size.ok_or_else(Unknown::unreported)?;
+        if size < LIMIT_SHARE * quota {
+            return Ok(None);
+        }
+        let percent = 100.0 * size / quota;
+        let [size, quota, stored] = [size, quota, probe.size_in_use()].map(bytes);
+        Ok(Some(format!(
+            "about {size} of {quota} ({percent:.0}%), stored in {stored}"
+        )))
+    });
 }
 
 pub(super) fn compaction(exam: &Examination, outcome: &mut Outcome) {

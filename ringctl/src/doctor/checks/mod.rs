@@ -21,7 +21,7 @@ use outcome::Outcome;
 type Check = fn(&Examination, &mut Outcome);
 
 /// Findings of the same severity are reported in this order.
-const CHECKS: [(&str, Check); 26] = [
+const CHECKS: [(&str, Check); 27] = [
     ("quorum", availability::quorum),
     ("hashes", data::hashes),
     ("cluster", topology::cluster),
@@ -34,6 +34,7 @@ const CHECKS: [(&str, Check); 26] = [
     ("peers", topology::peers),
     ("restart", topology::restart),
     ("quota", data::quota),
+    ("etcd-quota", data::etcd_quota),
     ("memory", resources::memory),
     ("descriptors", resources::descriptors),
     ("copies", copies::copies),

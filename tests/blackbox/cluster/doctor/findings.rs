@@ -82,6 +82,36 @@ fn nearly_full_quota_and_alarms_are_found_until_cured() {
 }
 
 #[test]
+fn data_that_fits_only_compressed_is_found_until_cured() {
+    let mut cluster = start(&[RINGD], &["--quota-backend-bytes=16000000"]);
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    let write = |member: &Server, keys: std::ops::Range<u32>| {
+        for key in keys {
+            member.put(&format!("k{key}"), vec![1; 1_000_000]);
+        }
+        ringctl.ok("defrag");
+    };
+    write(&cluster.members[0], 0..13);
+    ringctl.finds_nothing();
+    write(&cluster.members[0], 13..15);
+    ringctl.finds(&["outgrowing etcd's quota", "one: about 15 MB of 16 MB"]);
+    write(&cluster.members[0], 15..25);
+    let report = ringctl.finds(&["outgrowing etcd's quota", "of 16 MB"]);
+    assert!(!report.contains("nearly filled"), "{report}");
+    ringctl.with("--skip=etcd-quota").prints(DOCTOR, 0, &["No findings"]);
+
+    ringctl.ok("del --prefix k1");
+    ringctl.ok("del --prefix k2");
+    ringctl.follow("outgrowing etcd's quota");
+    ringctl.finds_nothing();
+    write(&cluster.members[0], 10..25);
+    ringctl.finds(&["outgrowing etcd's quota"]);
+    cluster.members[0].set_overrides(&["--quota-backend-bytes=32000000".to_string()]);
+    cluster.members[0].restart_cleanly();
+    ringctl.finds_nothing();
+}
+
+#[test]
 fn full_prefix_is_found_until_its_quota_is_raised() {
     let cluster = start(&[RINGD], &[]);
     let ringctl = Ringctl::at(&cluster.members[0]);
