@@ -1,6 +1,6 @@
 //! Predicts an import with its own checks, without changing a file or holding a lock, so that etcd can keep running.
 
-use super::directories::{Progress, SnapAndWalDirs, VolumeSpace};
+use super::directories::{Progress, SnapAndWalDirs};
 use super::error::{ConversionError, failed};
 use super::files::unless_absent;
 use super::import::{EtcdMember, PREALLOCATED_SEGMENTS, check_empty_database};
@@ -8,6 +8,7 @@ use super::rehearsal::{StoreEstimate, rehearse};
 use super::{checks, switch};
 use crate::limits::LOCK_RETRY_INTERVAL;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
+use ringd_disk::space::VolumeSpace;
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::version::MinorVersion;

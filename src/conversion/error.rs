@@ -1,6 +1,7 @@
 //! Errors of etcd data imports and exports.
 
 use ringd_disk::disk::DiskError;
+use ringd_disk::space::NoSpace;
 use ringd_log_core::boot::BootError;
 use ringd_state_machine::state::backend::EtcdDbImportError;
 use ringd_state_machine::state::version::MinorVersion;
@@ -32,16 +33,8 @@ pub enum ConversionError {
     WalLocked { path: PathBuf },
     #[error("the files in {} changed during the import, which was abandoned; stop etcd first", directory.display())]
     Changed { directory: PathBuf },
-    #[error(
-        "not enough disk space in {}: the import or export needs {} MiB, and {} MiB are available; free some space or \
-         enlarge the volume",
-        directory.display(), needed.div_ceil(1 << 20), available >> 20
-    )]
-    NoSpace {
-        directory: PathBuf,
-        needed: u64,
-        available: u64,
-    },
+    #[error("{0}; free some space or enlarge the volume")]
+    NoSpace(#[from] NoSpace),
     #[error(
         "{}: the cluster version is {}, so etcd {} would refuse this member; lower the cluster version first, one \
          minor version at a time, with `etcdctl downgrade enable`",

@@ -35,7 +35,7 @@ mod snapshot_file;
 mod switch;
 
 pub use checks::{ConfiguredMember, check_stray_database};
-pub use directories::{Progress, SnapAndWalDirs, VolumeSpace};
+pub use directories::{Progress, SnapAndWalDirs};
 pub use dry_run::{DryRunOutcome, ImportForecast, SpaceForExport, dry_run};
 pub use error::ConversionError;
 pub use export::{check_exported, export};

@@ -36,7 +36,8 @@ pub trait FileSystem: Debug + Send + Sync {
 
     fn status(&self, path: &Path) -> io::Result<FileStatus>;
 
-    /// The bytes that an unprivileged process can still write to the volume of `directory`.
+    /// The bytes that an unprivileged process can still write to the volume of `directory`; `u64::MAX` if it
+    /// reports no size.
     fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
 
     /// Takes the lock that bbolt holds on its database. `None` if another process has it.

@@ -4,7 +4,7 @@
 //! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
 //! implementations are in `reactor`; `memory` is for tools and tests, and `faulty` needs the feature `testing`.
 //! `file_system` provides disks to blocking, multi-threaded jobs.
-//! `crc` has the checksums of what is stored.
+//! `crc` has the checksums of what is stored, and `space` checks that a file will fit.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
@@ -20,4 +20,5 @@ pub mod file_system;
 #[cfg(any(test, feature = "testing"))]
 pub mod medium;
 pub mod memory;
+pub mod space;
 pub mod volume;

@@ -63,6 +63,8 @@ pub(super) async fn write(
     };
     replay(source, plan, &|bytes| progress(bytes, 2 * size), visit).await?;
     let contents = scan.finish().map_err(|error| Error::file(output, error))?;
+    let length = contents.layout.length() + SHA256.output_len() as u64;
+    ringd_disk::space::check_file(&file, length).map_err(|error| Error::file(output, error))?;
 
     let mut writer = DatabaseWriter::new(&contents, file.as_file_mut()).map_err(failed)?;
     let visit = |item: ReplayedBackupItem<'_>| match item {

@@ -13,6 +13,7 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bytes::Bytes;
 use ringd_client::proto::SnapshotResponse;
 use ringd_client::{Client, ResponseStream};
+use ringd_disk::space;
 use ringd_state_machine::state::backend::names;
 use ringd_storage::bbolt::{self, Cursor, ValueOrBucket};
 use std::fs::File;
@@ -32,7 +33,7 @@ pub(crate) fn create(directory: &Path) -> Result<File> {
     tempfile::tempfile_in(directory).map_err(|error| spool_error(directory, &error))
 }
 
-fn spool_error(directory: &Path, error: &std::io::Error) -> Error {
+fn spool_error(directory: &Path, error: &dyn std::error::Error) -> Error {
     let cause = format!("failed to write the temporary copy of the database: {error}; choose another --spool-dir");
     Error::file(directory, cause)
 }
@@ -49,6 +50,7 @@ pub(super) async fn start_download(client: Client, directory: PathBuf) -> Result
     });
     let (mut chunks, mut remaining) = begin.await?;
     let total = remaining.unwrap_or(0).saturating_add(buffer.len() as u64);
+    space::check_file(&spool.0, total).map_err(|error| spool_error(&directory, &error))?;
     Ok(Box::pin(logged("downloading a snapshot", async move |progress| {
         let _connection = client;
         loop {

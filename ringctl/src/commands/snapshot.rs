@@ -21,10 +21,12 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringd_client::proto::{RangeRequest, StatusRequest};
 use ringd_client::{Client, Error, Reason};
+use ringd_disk::space;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -193,7 +195,7 @@ async fn save(client: &Client, endpoint: &str, path: &Path, make_way: impl Fn(&P
     Ok(version)
 }
 
-async fn download(client: &Client, endpoint: &str, output: &mut impl Write) -> Result<String> {
+async fn download(client: &Client, endpoint: &str, output: &mut (impl Write + AsFd)) -> Result<String> {
     let mut verifier = Verifier {
         length: 0,
         hash: Context::new(&SHA256),
@@ -204,7 +206,10 @@ async fn download(client: &Client, endpoint: &str, output: &mut impl Write) -> R
     let first = chunks.next().await.transpose()?.unwrap_or_default();
     log::info("fetching snapshot", &[("endpoint", endpoint)]);
     let failed = |cause: String| Failure::error(format!("could not write snapshot: {cause}"));
-    let mut progress = Progress::of("saving", first.remaining_bytes.saturating_add(first.blob.len() as u64));
+    let length = first.remaining_bytes.saturating_add(first.blob.len() as u64);
+    let needed = length.saturating_add(SHA256_OUTPUT_LEN as u64);
+    space::check_file(output, needed).map_err(|error| failed(error.to_string()))?;
+    let mut progress = Progress::of("saving", length);
     let version = first.version.clone();
     let mut next = Some(first);
     while let Some(chunk) = next {

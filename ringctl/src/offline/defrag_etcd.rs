@@ -2,6 +2,7 @@
 
 use super::output;
 use crate::progress::Activity;
+use ringd_disk::space;
 use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
 use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use std::error::Error;
@@ -76,6 +77,7 @@ fn copy(layout: &bbolt::File, old: &mut File, new: &mut File, progress: &Activit
         DatabaseItem::Pair(key, value) => Ok(sizing.put(key, value.len())?),
     })?;
     let planned = sizing.finish();
+    space::check_file(new, planned.length())?;
     let (length, mut writer) = (planned.length(), Writer::new(planned));
     for_each(layout, old, |item| {
         match item {

@@ -28,6 +28,7 @@ pub(crate) mod pages;
 mod recover;
 mod replay;
 mod restore;
+mod restore_space;
 pub(crate) mod ringd_buckets;
 mod salvage;
 mod set_aside;

@@ -4,7 +4,8 @@ use crate::table::size;
 use crate::temporary::{self, TemporaryFileError};
 use flate2::read::{DeflateDecoder, GzDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
-use ringd_storage::bbolt::is_database;
+use ringd_disk::space::{self, NoSpace};
+use ringd_storage::bbolt::{announced_length, is_database};
 use ringd_storage::pages::is_page_file;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -29,6 +30,8 @@ pub(crate) enum UnpackError {
     Decoder(io::Error),
     #[error("needs a temporary copy, but ringctl {0}")]
     Temporary(#[from] TemporaryFileError),
+    #[error("needs a temporary copy, but there is {0}; TMPDIR names another directory")]
+    NoSpace(#[from] NoSpace),
     #[error("is a terminal; pipe a snapshot into the command, or name its file")]
     Terminal,
     #[error("is empty")]
@@ -40,9 +43,9 @@ pub(crate) enum UnpackError {
     #[error("is a zip archive that is encrypted, or not compressed with deflate; unpack it with `unzip`")]
     ZipMethod,
     #[error(
-        "needs a temporary copy of more than {}, which is the limit; unpack it into a file, or name a directory with \
-         more space in TMPDIR",
-        size(*.0)
+        "needs a temporary copy of more than {}, which is the limit in {}; unpack it into a file, or name a directory \
+         with more space in TMPDIR",
+        size(*.0), temporary::directory().display()
     )]
     TooLarge(u64),
 }
@@ -147,6 +150,7 @@ impl<'a> Unpacker<'a> {
         if !is_data(&start) {
             return Err(UnpackError::Foreign);
         }
+        space::check_directory(&temporary::directory(), announced_length(&start).unwrap_or(0))?;
         self.copy(&mut start.as_slice().chain(input), failed)
     }
 

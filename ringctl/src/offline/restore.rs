@@ -5,7 +5,7 @@ use super::disk::ProgressReportingDisk;
 use super::input::location;
 use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
-use super::{BadFlags, backup, fences, page_file};
+use super::{BadFlags, backup, fences, page_file, restore_space};
 use crate::program::Program;
 use crate::progress::Progress;
 use clap::ArgAction;
@@ -97,6 +97,7 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
     let restored = match own_files {
         Some(mut own_files) => {
             fences::warn_of_database(&mut own_files);
+            restore_space::check(&mut own_files, &backup, target.volume())?;
             page_file::restore(own_files, &backup)?
         }
         None => {
@@ -104,6 +105,7 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
             if let Ok(mut database) = Database::open(&backup.database, Operation::ReadData, Duration::from_nanos(1)) {
                 database.shows_progress = false;
                 fences::warn_of_database(&mut database);
+                restore_space::check(&mut database, &backup, target.volume())?;
             }
             // Choosing the compression dictionaries takes a pass of its own.
             let passes = 1 + u64::from(arguments.value_compression);
@@ -304,6 +306,11 @@ impl RestoreTarget {
             member,
             wal,
         })
+    }
+
+    /// A directory on the volume of the page file that outlasts a failure.
+    fn volume(&self) -> &Path {
+        self.staging.path().parent().unwrap_or(&self.data)
     }
 
     /// Renames the directories into place. The WAL goes first, because ringd refuses to start on a WAL alone.

@@ -1,7 +1,8 @@
 //! Writes a file in the format of `snapshot save`.
 
 use super::database::PairVisitor;
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use ringd_disk::space;
 use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
 use ringd_state_machine::state::backend::names;
 use ringd_storage::bbolt::{FileSizingPass, Writer};
@@ -21,7 +22,7 @@ pub(super) fn check_absent(path: &Path) -> Result<(), String> {
 
 /// Writes the database and its trailing hash. `for_each` visits a bucket's pairs, and is called twice for each.
 pub(super) fn write(
-    file: &mut impl Write,
+    file: &mut File,
     mut for_each: impl FnMut(&[u8], PairVisitor<'_>) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     let mut sizes = FileSizingPass::new();
@@ -29,7 +30,10 @@ pub(super) fn write(
         sizes.bucket(bucket)?;
         for_each(bucket, &mut |key, value| Ok(sizes.put(key, value.len())?))?;
     }
-    let (mut writer, mut hash) = (Writer::new(sizes.finish()), Context::new(&SHA256));
+    let layout = sizes.finish();
+    space::check_file(file, layout.length() + SHA256_OUTPUT_LEN as u64)?;
+    let mut writer = Writer::new(layout);
+    let mut hash = Context::new(&SHA256);
     let mut write = |chunk: Vec<u8>| {
         hash.update(&chunk);
         file.write_all(&chunk)

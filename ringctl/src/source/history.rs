@@ -12,15 +12,13 @@ use crate::offline::data_file::DataFile;
 use crate::online::failure::{Failure, Result};
 use crate::online::roles::MemberRaftRoles;
 use crate::progress::{Activity, Progress};
-use crate::table::size;
 use crate::temporary;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringd_backup::KeySelection;
 use ringd_backup::history::{self, HistoryEntry, HistorySummary, HistoryVisitor};
 use ringd_client::proto::RangeRequest;
 use ringd_client::{Bytes, Client, Code, Error};
-use ringd_disk::file_system::FileSystem;
-use ringd_reactor::disk::OsFileSystem;
+use ringd_disk::space;
 use std::fs::File;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -164,14 +162,9 @@ async fn save_snapshot(client: &Client, probe: &RangeRequest) -> Result<(DataFil
 
 /// A member may have its data on the same disk, and needs as much again to defragment it.
 fn check_space(bytes: u64) -> Result {
-    let directory = temporary::directory();
-    let available = OsFileSystem.available_bytes(&directory).map_err(spool::failure)?;
-    if bytes > available / 2 {
-        return Err(Failure::error(format!(
-            "its {} are more than half of the free space in {}; TMPDIR names another directory",
-            size(bytes),
-            directory.display()
-        )));
-    }
-    Ok(())
+    space::check_directory(&temporary::directory(), bytes.saturating_mul(2)).map_err(|error| {
+        Failure::error(format!(
+            "{error}; half of that is to stay free, and TMPDIR names another directory"
+        ))
+    })
 }

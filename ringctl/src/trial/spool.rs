@@ -6,8 +6,8 @@ use crate::offline::disk;
 use crate::table::size;
 use crate::temporary;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, OpenMode, Operation};
-use ringd_disk::file_system::FileSystem;
-use ringd_reactor::disk::{OsFileSystem, ThreadPoolDisk};
+use ringd_disk::space;
+use ringd_reactor::disk::ThreadPoolDisk;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;
@@ -79,20 +79,13 @@ impl Spool {
 
     /// Fails unless `bytes` more leave the reserve free.
     pub(super) fn require(&self, bytes: u64) -> Result<()> {
-        let available = OsFileSystem.available_bytes(&self.directory);
-        let available = available.map_err(|error| unusable(&self.directory, &error))?;
         let reserve = if self.is_beside_etcd {
             ETCD_RESERVE_BYTES
         } else {
             RESERVE_BYTES
         };
-        if bytes.saturating_add(reserve) <= available {
-            return Ok(());
-        }
-        let [bytes, reserve, available] = [bytes, reserve, available].map(size);
-        let directory = self.directory.display();
-        let problem = format!("the trial needs {bytes} and leaves {reserve} free, but {available} are available");
-        Err(format!("not enough space in {directory}: {problem}; {REMEDY}").into())
+        space::check_directory(&self.directory, bytes.saturating_add(reserve))
+            .map_err(|error| format!("{error}; the trial leaves {} of that free; {REMEDY}", size(reserve)).into())
     }
 
     pub(super) fn create(&self) -> Result<UnnamedFile> {

@@ -7,6 +7,7 @@ use super::files::Files;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
 use ringd_disk::buffer::ALIGNMENT;
 use ringd_disk::file_system::FileSystem;
+use ringd_disk::space::VolumeSpace;
 use ringd_log_core::boot::database::{DatabaseKind, OLD_PAGE_FILE, PAGE_FILE};
 use ringd_storage::wal::SegmentName;
 use ringd_storage::wal::offline::is_created_by_ringd;
@@ -27,27 +28,6 @@ pub struct SnapAndWalDirs {
     pub(super) data: PathBuf,
     pub(super) snap: PathBuf,
     pub(super) wal: PathBuf,
-}
-
-/// The disk space that a conversion needs on the volume of a directory.
-#[derive(Clone, Debug)]
-pub struct VolumeSpace {
-    pub directory: PathBuf,
-    pub needed: u64,
-    pub available: u64,
-}
-
-impl VolumeSpace {
-    pub(super) fn check(&self) -> Result<(), ConversionError> {
-        if self.needed <= self.available {
-            return Ok(());
-        }
-        Err(ConversionError::NoSpace {
-            directory: self.directory.clone(),
-            needed: self.needed,
-            available: self.available,
-        })
-    }
 }
 
 impl SnapAndWalDirs {
@@ -119,9 +99,8 @@ impl SnapAndWalDirs {
     /// Fails unless there is space for a database and for a WAL of these sizes. The latter includes the segment that
     /// the server preallocates when it starts.
     pub(super) fn check_space(&self, database_bytes: u64, wal_bytes: u64) -> Result<(), ConversionError> {
-        self.space([database_bytes, wal_bytes], [0, 0])?
-            .iter()
-            .try_for_each(VolumeSpace::check)
+        let volumes = self.space([database_bytes, wal_bytes], [0, 0])?;
+        Ok(volumes.iter().try_for_each(VolumeSpace::check)?)
     }
 
     /// The space on each volume, given the bytes that are needed and that will be freed in the two directories.

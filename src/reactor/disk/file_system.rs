@@ -67,8 +67,7 @@ impl FileSystem for OsFileSystem {
     }
 
     fn available_bytes(&self, directory: &Path) -> io::Result<u64> {
-        let status = volume_status(directory)?;
-        Ok(status.f_bavail.saturating_mul(status.f_frsize))
+        ringd_disk::space::available_bytes(directory)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<FileLock>> {

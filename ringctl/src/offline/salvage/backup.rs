@@ -17,7 +17,7 @@ use ringd_state_machine::state::members::{Member, RecordedSupport};
 use ringd_storage::pages::{StateMachineMetadata, TreeId};
 use ringd_wire_format::bounded;
 use std::error::Error;
-use std::io::Write;
+use std::fs::File;
 
 /// How far the revision moves after a loss: beyond all that lost WAL entries can have used.
 const BUMP: i64 = 1_000_000_000;
@@ -88,7 +88,7 @@ impl<'f> Backup<'f> {
     }
 
     /// Writes the database and its trailing hash.
-    pub(super) fn write(&self, file: &mut impl Write) -> Result<(), Box<dyn Error>> {
+    pub(super) fn write(&self, file: &mut File) -> Result<(), Box<dyn Error>> {
         snapshot_file::write(file, |bucket, visit| self.for_each(bucket, visit))
     }
 

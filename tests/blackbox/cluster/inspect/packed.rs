@@ -198,6 +198,12 @@ fn copy_does_not_fill_its_file_system() {
     let file = scratch.path().join("input");
     fs::write(&file, gzip(&saved(&server))).unwrap();
     let status = |directory: &Path| output(ringctl(&["snapshot", "status"]).arg(&file).env("TMPDIR", directory));
+    let lack = format!("not enough disk space in {}", small.path().display());
+    assert_fails(status(&small.path()), &[&lack, "TMPDIR"]);
+    // Without a valid first meta page, the length shows only during the copy.
+    let mut unannounced = saved(&server);
+    unannounced[72] ^= 1;
+    fs::write(&file, gzip(&unannounced)).unwrap();
     assert_fails(status(&small.path()), &["of more than 944 kB", "TMPDIR"]);
     assert_fails(status(&file.with_file_name("typo")), &["typo: No such file", "TMPDIR"]);
 }

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod directories;
+mod free_space;
 mod help;
 mod input;
 mod maintenance;

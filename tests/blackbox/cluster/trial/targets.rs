@@ -57,7 +57,7 @@ fn spool_without_space_is_refused() {
     let server = Server::start(Program::Reference, &[]);
     assert_refused(
         beside(&server, "").env("TMPDIR", mount.path()),
-        &["not enough space in", "--spool-dir"],
+        &["not enough disk space in", "--spool-dir"],
     );
 }
 
