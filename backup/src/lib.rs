@@ -34,7 +34,7 @@ pub use error::{Error, Result};
 pub use format::encryption::{Identities, Recipients};
 pub use secret::hide_private_keys;
 pub use selection::KeySelection;
-pub use target::{BackupTarget, S3Options};
+pub use target::{BackupTarget, BucketOptions};
 pub use time::{Moment, Timestamp};
 
 /// Runs work that blocks or computes for long on a thread of its own.

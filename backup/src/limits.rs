@@ -37,9 +37,9 @@ pub(crate) const BACKLOG_BYTES: usize = 64 << 20;
 pub(crate) const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
 
 /// The longest listing, error or response to an upload. A page of a listing has 1 000 keys of at most 1 KiB.
-pub(crate) const S3_DOCUMENT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const BUCKET_DOCUMENT_BYTES_MAX: usize = 64 << 20;
 /// The wait for the response to an upload doubles after each timeout, at most this often.
-pub(crate) const S3_RESPONSE_DOUBLINGS_MAX: u32 = 6;
+pub(crate) const BUCKET_RESPONSE_DOUBLINGS_MAX: u32 = 6;
 
 pub(crate) const METRICS_CONNECTIONS: usize = 16;
 pub(crate) const METRICS_REQUEST_BYTES: u64 = 16 << 10;

@@ -2,16 +2,16 @@
 //!
 //! Paths are relative to the target and have at most two folders. A write is atomic, and durable once it returns.
 
+mod bucket;
 mod directory;
-mod s3;
 
-pub use s3::S3Options;
+pub use bucket::BucketOptions;
 
 use crate::{Error, Result, secret};
 use async_trait::async_trait;
+use bucket::Bucket;
 use bytes::Bytes;
 use directory::BackupDirectory;
-use s3::Bucket;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub(crate) struct BackupFileUpload<'a> {
 
 impl BackupTarget {
     /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
-    pub fn open(url: &str, options: &S3Options) -> Result<BackupTarget> {
+    pub fn open(url: &str, options: &BucketOptions) -> Result<BackupTarget> {
         let url = url.trim_end_matches(['\r', '\n']);
         let invalid = || {
             let url = secret::hide_credentials(&secret::hide_private_keys(url));

@@ -2,7 +2,7 @@
 
 use crate::online::failure::{Failure, Result};
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
-use ringd_backup::{BackupTarget, Identities, S3Options, Timestamp};
+use ringd_backup::{BackupTarget, BucketOptions, Identities, Timestamp};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -42,11 +42,11 @@ pub(crate) struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    pub(crate) fn options(&self) -> S3Options {
-        S3Options {
+    pub(crate) fn options(&self) -> BucketOptions {
+        BucketOptions {
             endpoint: self.s3_endpoint.clone(),
             platform_credentials: self.s3_platform_credentials,
-            ..S3Options::default()
+            ..BucketOptions::default()
         }
     }
 

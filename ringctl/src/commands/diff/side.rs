@@ -10,7 +10,7 @@ use crate::source::limits::RESPONSE_BYTES_MAX;
 use crate::source::{Detail, Keyspace, Source, local_path};
 use crate::source::{IdentityFlags, TargetFlags};
 use ringd_backup::restore::{RestorePoint, SourceBackup};
-use ringd_backup::{BackupTarget, KeySelection, S3Options};
+use ringd_backup::{BackupTarget, BucketOptions, KeySelection};
 use ringd_client::Client;
 use ringd_client::proto::{RangeRequest, ResponseHeader};
 use std::time::Duration;
@@ -143,7 +143,7 @@ impl Opener<'_> {
         if let Some(path) = local_path(name).filter(|_| !side.is_backup()) {
             return Source::file(&path, self.invocation).map(Some);
         }
-        let options = S3Options {
+        let options = BucketOptions {
             variable_prefix: format!("{}_", side.label()),
             ..self.target.options()
         };

@@ -5,7 +5,7 @@
 //! library has taken the last byte.
 
 use super::listing;
-use crate::limits::{S3_DOCUMENT_BYTES_MAX, S3_RESPONSE_DOUBLINGS_MAX};
+use crate::limits::{BUCKET_DOCUMENT_BYTES_MAX, BUCKET_RESPONSE_DOUBLINGS_MAX};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::StatusCode;
@@ -23,9 +23,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 /// An S3 request fails if it makes no progress for this long.
-const S3_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// An S3 request up to this size is sent within the stall timeout on any usable link.
-const S3_SMALL_REQUEST_BYTES: usize = 16 << 10;
+const SMALL_REQUEST_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Connector;
@@ -55,7 +55,7 @@ impl AsRef<[u8]> for TrackedChunk {
 /// The defaults that `AWS_*` variables can override.
 pub(super) fn default_options() -> ClientOptions {
     let options = ClientOptions::new().with_timeout_disabled();
-    options.with_read_timeout(S3_STALL_TIMEOUT)
+    options.with_read_timeout(STALL_TIMEOUT)
 }
 
 impl HttpConnector for Connector {
@@ -66,7 +66,7 @@ impl HttpConnector for Connector {
         Ok(HttpClient::new(Transport {
             with_read_timeout: connector.connect(options)?,
             for_uploads: connector.connect(&options.clone().with_read_timeout_disabled())?,
-            stall_timeout: stall_timeout.unwrap_or(S3_STALL_TIMEOUT),
+            stall_timeout: stall_timeout.unwrap_or(STALL_TIMEOUT),
             doublings: AtomicU32::new(0),
         }))
     }
@@ -78,7 +78,7 @@ impl HttpService for Transport {
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_listing = parameters.any(|parameter| parameter == "list-type=2");
         let token = request.headers().get("x-amz-security-token").cloned();
-        let mut response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
+        let mut response = match request.body().content_length() > SMALL_REQUEST_BYTES {
             true => self.receive_body(bounded(self.upload(request).await?)).await?,
             false => self.with_read_timeout.execute(request).await?,
         };
@@ -134,7 +134,7 @@ impl Transport {
         let limit = self.stall_timeout.saturating_mul(1 << doublings);
         let Ok(response) = timeout(limit, exchange).await else {
             self.doublings
-                .store(S3_RESPONSE_DOUBLINGS_MAX.min(doublings + 1), Relaxed);
+                .store(BUCKET_RESPONSE_DOUBLINGS_MAX.min(doublings + 1), Relaxed);
             return Err(stalled(limit));
         };
         if response.is_ok() && sent.elapsed() < limit / 4 {
@@ -169,10 +169,10 @@ async fn rewrite(response: HttpResponse, change: impl FnOnce(&[u8]) -> String) -
 /// Limits a response that is read into memory as a whole.
 fn bounded(response: HttpResponse) -> HttpResponse {
     response.map(|body| {
-        let limited = Limited::new(body, S3_DOCUMENT_BYTES_MAX).map_err(|error| match error.downcast() {
+        let limited = Limited::new(body, BUCKET_DOCUMENT_BYTES_MAX).map_err(|error| match error.downcast() {
             Ok(error) => *error,
             Err(_) => {
-                let cause = format!("the response exceeds {S3_DOCUMENT_BYTES_MAX} bytes; check the endpoint");
+                let cause = format!("the response exceeds {BUCKET_DOCUMENT_BYTES_MAX} bytes; check the endpoint");
                 HttpError::new(HttpErrorKind::Decode, io::Error::other(cause))
             }
         });

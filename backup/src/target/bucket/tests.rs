@@ -15,9 +15,9 @@ type Connection = BufReader<TcpStream>;
 /// Opens a bucket on a server that passes each request to `handle`, with the length of its body.
 fn bucket(handle: impl Fn(&mut Connection, usize) -> io::Result<()> + Send + Sync + 'static) -> Bucket {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let options = S3Options {
+    let options = BucketOptions {
         endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
-        ..S3Options::default()
+        ..BucketOptions::default()
     };
     let handle = Arc::new(handle);
     spawn(move || {
@@ -207,7 +207,7 @@ async fn session_token_in_an_error_is_hidden() {
 /// Checks only the S3 credential settings; no S3 client is built.
 #[test]
 fn both_static_keys_are_required_by_default() {
-    let check = |builder: &AmazonS3Builder| check_credentials(builder, &S3Options::default()).is_ok();
+    let check = |builder: &AmazonS3Builder| check_credentials(builder, &BucketOptions::default()).is_ok();
     let with_id = AmazonS3Builder::new().with_access_key_id("id");
     assert!(!check(&AmazonS3Builder::new()));
     assert!(!check(&with_id));
@@ -217,7 +217,7 @@ fn both_static_keys_are_required_by_default() {
 
 #[tokio::test]
 async fn oversized_listing_is_refused() {
-    let listing = " ".repeat(crate::limits::S3_DOCUMENT_BYTES_MAX + 1);
+    let listing = " ".repeat(crate::limits::BUCKET_DOCUMENT_BYTES_MAX + 1);
     let bucket = bucket(move |connection, _| respond(connection, 200, &listing));
     let error = bucket.folders().await.unwrap_err().to_string();
     assert!(error.contains("the response exceeds"), "{error}");

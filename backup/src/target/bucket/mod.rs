@@ -18,11 +18,11 @@ use std::io;
 use std::ops::Range;
 
 /// The number of attempts for one part of an S3 upload, before the whole upload starts again.
-const S3_PART_ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 3;
 
 /// Settings in addition to the `AWS_*` environment variables.
 #[derive(Clone, Debug, Default)]
-pub struct S3Options {
+pub struct BucketOptions {
     pub endpoint: Option<String>,
     /// Whether credentials may come from the platform: a web identity, or a container's or instance's metadata service.
     pub platform_credentials: bool,
@@ -48,11 +48,11 @@ struct MultipartWriter {
 
 impl Bucket {
     /// Opens `BUCKET/PREFIX`.
-    pub(super) fn open(location: &str, options: &S3Options) -> Result<Bucket> {
+    pub(super) fn open(location: &str, options: &BucketOptions) -> Result<Bucket> {
         Bucket::open_with(builder_from_environment(&options.variable_prefix)?, location, options)
     }
 
-    fn open_with(builder: AmazonS3Builder, location: &str, options: &S3Options) -> Result<Bucket> {
+    fn open_with(builder: AmazonS3Builder, location: &str, options: &BucketOptions) -> Result<Bucket> {
         let invalid = |cause: String| Error::Config(format!("cannot use s3://{location}: {cause}"));
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         let has_query = location.split_once('?').is_some_and(|(_, query)| query.contains('='));
@@ -192,7 +192,7 @@ fn builder_from_environment(prefix: &str) -> Result<AmazonS3Builder> {
 }
 
 /// Without static keys the S3 client would contact a metadata service, which the operator must request explicitly.
-fn check_credentials(builder: &AmazonS3Builder, options: &S3Options) -> Result<()> {
+fn check_credentials(builder: &AmazonS3Builder, options: &BucketOptions) -> Result<()> {
     let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
     let has_keys = is_set(AmazonS3ConfigKey::AccessKeyId) && is_set(AmazonS3ConfigKey::SecretAccessKey);
     if has_keys || options.platform_credentials {
@@ -210,7 +210,7 @@ impl MultipartWriter {
         let (payload, index) = (PutPayload::from(bytes), self.parts.len());
         let attempt = || self.store.put_part(&self.path, &self.id, index, payload.clone());
         let mut result = attempt().await;
-        for _ in 1..S3_PART_ATTEMPTS {
+        for _ in 1..ATTEMPTS {
             if let Err(object_store::Error::Generic { .. }) = result {
                 result = attempt().await;
             }
