@@ -1,9 +1,13 @@
-# A continuous backup of a kubeadm cluster's ringd or etcd to S3; see docs/operating/backup.md. Set the image and the URL, and
-# create the secret first:
+# A continuous backup of a kubeadm cluster's ringd or etcd to a bucket; see docs/operating/backup.md. Set the image and
+# the URL, and create the secret first:
 #
 #   kubectl -n kube-system create secret generic ringd-backup \
 #       --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=... --from-literal=AWS_REGION=... \
 #       --from-literal=AGE_RECIPIENT=age1...
+#
+# Instead of AWS_*, an az:// URL needs AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_SAS_TOKEN, and a gs:// URL needs
+# --from-file=GOOGLE_SERVICE_ACCOUNT_KEY=key.json. For a private CA, add --from-file=ca.crt and
+# --from-literal=SSL_CERT_FILE=/bucket/ca.crt.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -79,6 +83,7 @@ spec:
             - {name: ca, mountPath: /pki/ca.crt, readOnly: true}
             - {name: cert, mountPath: /pki/client.crt, readOnly: true}
             - {name: key, mountPath: /pki/client.key, readOnly: true}
+            - {name: bucket-ca, mountPath: /bucket, readOnly: true}
             - {name: spool, mountPath: /spool}
       # Single files, because their directory also has the key of the CA.
       volumes:
@@ -88,5 +93,7 @@ spec:
           hostPath: {path: /etc/kubernetes/pki/etcd/healthcheck-client.crt, type: File}
         - name: key
           hostPath: {path: /etc/kubernetes/pki/etcd/healthcheck-client.key, type: File}
+        - name: bucket-ca
+          secret: {secretName: ringd-backup, optional: true, items: [{key: ca.crt, path: ca.crt}]}
         - name: spool
           emptyDir: {}

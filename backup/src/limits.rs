@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A block of backup records is closed at this size, before compression. It exceeds this by at most one revision.
 pub(crate) const BLOCK_BYTES: usize = 16 << 20;
-/// The size of one read from the backup target, and the minimum size of a part of an S3 upload.
+/// The size of one read from the backup target, and the minimum size of a part of an upload to a bucket.
 pub(crate) const TRANSFER_BYTES: usize = 16 << 20;
 /// The size of the first read from an object of which only the header is needed.
 pub(crate) const HEADER_BYTES: usize = 4 << 10;

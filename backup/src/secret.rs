@@ -19,10 +19,12 @@ const PEM_BODY_MARKS: [&str; 6] = [
     "MIG2AGEAMB",
     "MC4CAQAWBQ",
 ];
+/// The fields of an Azure connection string that hold a secret. A field ends at a semicolon.
+const AZURE_FIELDS: [&str; 2] = ["ACCOUNTKEY=", "SHAREDACCESSSIGNATURE="];
 /// A word of this many letters and digits is taken for encoded key material, not for part of a file name.
 const ENCODED_KEY_CHARACTERS: usize = 40;
 
-/// Replaces the private keys of age and in PEM format, also where they are encoded in base64.
+/// Replaces the private keys of age and in PEM format, also in base64, and those in Azure's connection strings.
 pub fn hide_private_keys(text: &str) -> Cow<'_, str> {
     let upper = text.to_ascii_uppercase();
     let (mut shown, mut done) = (String::new(), 0);
@@ -57,7 +59,11 @@ fn find_private_key(text: &str) -> Option<(usize, usize)> {
             let length = text[start..].find(|c: char| !c.is_ascii_alphanumeric() && !"+/=\r\n\\".contains(c));
             (start, length.map_or(text.len(), |length| start + length))
         });
-    age.chain(pem).chain(base64).min()
+    let azure = AZURE_FIELDS.into_iter().filter_map(after).map(|start| {
+        let length = text[start..].find(|c: char| c.is_whitespace() || ";\"".contains(c));
+        (start, length.map_or(text.len(), |length| start + length))
+    });
+    age.chain(pem).chain(base64).chain(azure).min()
 }
 
 /// Whether a text has the marks of a private key.
@@ -108,6 +114,11 @@ mod tests {
             ("IyBjcmVhdGVkOiAy", "IyBjcmVhdGVkOi[hidden]"),
             ("open MIIEpAIBAAKCAQEA/\nQQ==: no", "open MIIEpAIBAAKCA[hidden]: no"),
             ("MIGHAgEAMBMGByqG", "MIGHAgEAMB[hidden]"),
+            (
+                "AccountKey=a/b==;EndpointSuffix=c",
+                "AccountKey=[hidden];EndpointSuffix=c",
+            ),
+            ("SharedAccessSignature=sp=r&sig=a", "SharedAccessSignature=[hidden]"),
             ("pass its private key", "pass its private key"),
         ] {
             assert_eq!(hide_private_keys(text), expected);

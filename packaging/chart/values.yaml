@@ -121,7 +121,7 @@ commonLabels: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# An existing account, such as one with a cloud identity for S3.
+# An existing account, such as one with a cloud identity for the backup's bucket.
 serviceAccount:
   name: ""
 podSecurityContext:
@@ -156,14 +156,20 @@ preUpgradeJob:
 # The continuous backup, to either `url` or `existingClaim`.
 backup:
   enabled: false
-  # s3://BUCKET/PREFIX
+  # s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
   url: ""
   existingClaim: ""
-  # A Secret with AWS_* variables.
+  # A Secret with AWS_*, AZURE_* or GOOGLE_* variables.
   existingSecret: ""
+  # A Secret whose key `ca.crt` has the CAs of the bucket's server. They replace the system's.
+  caSecret: ""
+  # A Secret whose key `key.json` is the key of a Google service account.
+  googleKeySecret: ""
   retention: 7d
   # The age public keys to encrypt to.
   recipients: []
+  # A Secret whose key `identity` is the age private key, with which the backup can prove that it restores.
+  identitySecret: ""
   # Further flags of `ringctl backup run`.
   extraArgs: []
   resources:
@@ -176,6 +182,8 @@ startFromBackup:
   url: ""
   existingClaim: ""
   existingSecret: ""
+  caSecret: ""
+  googleKeySecret: ""
   # A Secret whose key `identity` is the age private key.
   identitySecret: ""
   # Further flags of `ringctl backup restore`, such as --to-time or --to-revision.

@@ -179,7 +179,8 @@ class Pod:
             return path
         files = self.node.secret(volume["secret"]["secretName"])
         for item in volume["secret"].get("items") or [{"key": key, "path": key} for key in files]:
-            (path / item["path"]).write_text(files[item["key"]])
+            if item["key"] in files or not volume["secret"].get("optional"):
+                (path / item["path"]).write_text(files[item["key"]])
         return path
 
     def _variables(self, container: Json) -> dict[str, str]:

@@ -33,6 +33,7 @@ MISTAKES = {
     "auth: {client: {existingSecret: a, issuerRef: {name: b}}}": "set either",
     "backup: {enabled: true}": "backup.url",
     "backup: {enabled: true, url: /var/tmp}": "url",
+    "backup: {enabled: true, url: 'az:/container'}": "url",
     "startFromSnapshot: {enabled: true}": "snapshotFilename",
     "extraEnvVars: [{name: ETCD_NAME, value: a}]": "ETCD_NAME",
     "extraEnvVars: [{name: ETCD_CORES, value: 2}]": "value",
@@ -152,6 +153,26 @@ class Templates(unittest.TestCase):
             (bucket | {"recipients": ["age1a"]}, encrypted),
         ):
             self.assertIn("Deployment/ringd-backup", render({"backup": backup, "startFromBackup": source}))
+
+    def test_backup_and_restore_find_the_files_of_their_secrets(self) -> None:
+        secrets = {"enabled": True, "caSecret": "ca", "googleKeySecret": "gcp", "identitySecret": "private"}
+        backup = secrets | {"url": "gs://bucket/a", "recipients": ["age1a"]}
+        pods = pod_templates(render({"backup": backup, "startFromBackup": secrets | {"url": "az://container/a"}}))
+        for owner, kind in (("Deployment/ringd-backup", "containers"), ("StatefulSet/ringd", "initContainers")):
+            container = pods[owner]["spec"][kind][0]
+            volumes = {each["name"]: each for each in pods[owner]["spec"]["volumes"]}
+            mounts = {each["mountPath"]: volumes[each["name"]] for each in container["volumeMounts"]}
+            settings = {each["name"]: each.get("value") for each in container["env"]}
+            settings |= dict(each.split("=", 1) for each in container["args"] if "=" in each)
+            for setting, secret, key in (
+                ("SSL_CERT_FILE", "ca", "ca.crt"),
+                ("GOOGLE_APPLICATION_CREDENTIALS", "gcp", "key.json"),
+                ("--identity", "private", "identity"),
+            ):
+                path = Path(settings[setting])
+                self.assertEqual((mounts[str(path.parent)]["secret"]["secretName"], path.name), (secret, key))
+        plain = render({"backup": {"enabled": True, "url": "s3://bucket/a"}})["Deployment/ringd-backup"]
+        self.assertNotRegex(json.dumps(plain), "SSL_CERT_FILE|GOOGLE|--identity")
 
     def test_longest_release_name_gives_valid_names(self) -> None:
         for each in render({}, "--values", ALL_OPTIONS, release="a.b" + 50 * "c").values():

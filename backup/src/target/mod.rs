@@ -9,7 +9,7 @@ pub use bucket::BucketOptions;
 
 use crate::{Error, Result, secret};
 use async_trait::async_trait;
-use bucket::Bucket;
+use bucket::{Bucket, Cloud};
 use bytes::Bytes;
 use directory::BackupDirectory;
 use std::io;
@@ -56,13 +56,14 @@ pub(crate) struct BackupFileUpload<'a> {
 }
 
 impl BackupTarget {
-    /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
+    /// Parses a path, `file:///PATH`, or `BUCKET/PREFIX` after `s3://`, `az://` or `gs://`. Nothing is accessed yet.
     pub fn open(url: &str, options: &BucketOptions) -> Result<BackupTarget> {
         let url = url.trim_end_matches(['\r', '\n']);
         let invalid = || {
             let url = secret::hide_credentials(&secret::hide_private_keys(url));
             Error::Config(format!(
-                "invalid backup URL {url:?}: expected a directory, file:///PATH or s3://BUCKET/PREFIX"
+                "invalid backup URL {url:?}: expected a directory, file:///PATH, s3://BUCKET/PREFIX, \
+                 az://CONTAINER/PREFIX or gs://BUCKET/PREFIX"
             ))
         };
         let storage: Arc<dyn Storage> = match url.split_once("://") {
@@ -71,8 +72,11 @@ impl BackupTarget {
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
                 Arc::new(BackupDirectory::new(ringd_config::input::file_url_path(path)))
             }
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Arc::new(Bucket::open(path, options)?),
-            _ => return Err(invalid()),
+            Some((scheme, path)) => {
+                let cloud = Cloud::of_scheme(scheme).ok_or_else(invalid)?;
+                Arc::new(Bucket::open(cloud, path, options)?)
+            }
+            None => return Err(invalid()),
         };
         Ok(BackupTarget::new(url, storage))
     }
@@ -166,7 +170,8 @@ impl BackupFileUpload<'_> {
 /// `s3:` or `~` unnoticed.
 fn is_mistyped(path: &str) -> bool {
     let path = path.trim().to_ascii_lowercase();
-    path.is_empty() || ["s3:", "file:", "~"].iter().any(|start| path.starts_with(start))
+    let starts = ["s3:", "az:", "azure:", "gs:", "gcs:", "file:", "~"];
+    path.is_empty() || starts.iter().any(|start| path.starts_with(start))
 }
 
 /// Whether a read failed because of the file itself, as with a bad sector, so that other objects may still be readable.

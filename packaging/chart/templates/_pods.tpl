@@ -87,3 +87,37 @@ securityContext: {{- toYaml $context | nindent 2 }}
       - {key: {{ and $tls.existingSecret $tls.certKeyFilename | default "tls.key" | quote }}, path: tls.key}
       {{- end }}
 {{- end }}
+
+{{/* These three take the values of `backup` or `startFromBackup`, and give a container the files of their Secrets. */}}
+{{- define "ringd.backupEnv" -}}
+{{- if .caSecret }}
+- {name: SSL_CERT_FILE, value: /etc/ringd/bucket-ca/ca.crt}
+{{- end }}
+{{- if .googleKeySecret }}
+- {name: GOOGLE_APPLICATION_CREDENTIALS, value: /etc/ringd/google/key.json}
+{{- end }}
+{{- end }}
+
+{{- define "ringd.backupMounts" -}}
+{{- range $name, $secret := dict "age" .identitySecret "bucket-ca" .caSecret "google" .googleKeySecret }}
+{{- if $secret }}
+- {name: {{ $name }}, mountPath: /etc/ringd/{{ $name }}, readOnly: true}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "ringd.backupVolumes" -}}
+{{- with .identitySecret }}
+- name: age
+  secret: {secretName: {{ quote . }}}
+{{- end }}
+{{- with .caSecret }}
+{{- /* A Secret from cert-manager also has the server's private key. */}}
+- name: bucket-ca
+  secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}
+{{- end }}
+{{- with .googleKeySecret }}
+- name: google
+  secret: {secretName: {{ quote . }}, items: [{key: key.json, path: key.json}]}
+{{- end }}
+{{- end }}

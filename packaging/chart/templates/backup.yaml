@@ -42,10 +42,14 @@ spec:
             {{- range $backup.recipients }}
             - --recipient={{ . }}
             {{- end }}
+            {{- if $backup.identitySecret }}
+            - --identity=/etc/ringd/age/identity
+            {{- end }}
             {{- range $backup.extraArgs }}
             - {{ quote . }}
             {{- end }}
           env: {{- include "ringd.clientEnv" (list . (include "ringd.endpoints" .)) | indent 12 }}
+            {{- include "ringd.backupEnv" $backup | indent 12 }}
           {{- with $backup.existingSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
@@ -58,6 +62,7 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - {name: tmp, mountPath: /var/tmp}
+            {{- include "ringd.backupMounts" $backup | indent 12 }}
             {{- if $backup.existingClaim }}
             - {name: backup, mountPath: /backup}
             {{- end }}
@@ -66,6 +71,7 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- include "ringd.backupVolumes" $backup | indent 8 }}
         {{- with $backup.existingClaim }}
         - name: backup
           persistentVolumeClaim: {claimName: {{ quote . }}}

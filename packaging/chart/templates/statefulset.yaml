@@ -65,6 +65,7 @@ spec:
             {{- end }}
           env:
             - {name: TMPDIR, value: /snapshot}
+            {{- include "ringd.backupEnv" . | indent 12 }}
             {{- /* A pod that joins needs no backup. The list is fixed, so that scaling restarts no pod. */}}
             {{- $domain := include "ringd.domain" $ }}
             - name: RINGCTL_SKIP_IF_READY
@@ -79,9 +80,7 @@ spec:
             {{- if .existingClaim }}
             - {name: backup, mountPath: /backup, readOnly: true}
             {{- end }}
-            {{- if .identitySecret }}
-            - {name: age, mountPath: /etc/ringd/age, readOnly: true}
-            {{- end }}
+            {{- include "ringd.backupMounts" . | indent 12 }}
       {{- end }}
       {{- end }}
       containers:
@@ -160,10 +159,7 @@ spec:
         - name: backup
           persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}
         {{- end }}
-        {{- with .Values.startFromBackup.identitySecret }}
-        - name: age
-          secret: {secretName: {{ quote . }}}
-        {{- end }}
+        {{- include "ringd.backupVolumes" .Values.startFromBackup | indent 8 }}
         {{- else if .Values.startFromSnapshot.enabled }}
         - name: snapshot
           persistentVolumeClaim: {claimName: {{ quote .Values.startFromSnapshot.existingClaim }}, readOnly: true}

@@ -57,7 +57,8 @@ pub(crate) enum RingdOnlyCommand {
     ///   cluster            the cluster at --endpoints
     ///   URL[,URL]          another cluster, at http://, https:// or unix:// URLs
     ///   member:ENDPOINT    one member's own data, even without a quorum
-    ///   PATH, - or s3://   a snapshot, a stopped member's directory or a continuous backup
+    ///   PATH or -          a snapshot, a stopped member's directory or a continuous backup
+    ///   s3://BUCKET/PREFIX a continuous backup in a bucket; also az:// and gs://
     ///
     /// Exits with 0 if they are equal, 1 if they differ, and 2 after any failure.
     #[command(override_usage = "<A> <B>", verbatim_doc_comment)]

@@ -8,6 +8,7 @@ use super::extension::RingdOnlyCommand;
 use crate::online::cli::syntax::{CommandPath, ScannedArgs};
 use crate::online::cli::variables::Variables;
 use crate::online::failure::{Failure, Result};
+use crate::source::{has_scheme, local_path};
 use clap::Subcommand;
 
 /// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.
@@ -29,11 +30,17 @@ const EXAMINATION_FLAGS: &[&str] = &[
     "metrics-urls",
     "skip",
 ];
-const S3_FLAGS: &[&str] = &["s3-endpoint", "s3-platform-credentials"];
+/// The flags that only a bucket has a use for, and the schemes of such buckets.
+const BUCKET_FLAGS: &[(&str, &[&str])] = &[
+    ("platform-credentials", &["s3:", "az:", "gs:"]),
+    ("s3-endpoint", &["s3:"]),
+    ("s3-platform-credentials", &["s3:"]),
+];
 /// The flags that `get` has only in ringctl. With one of them, it counts as ringctl's own command.
 pub(super) const SOURCE_FLAGS: &[&str] = &[
     "from",
     "identity",
+    "platform-credentials",
     "s3-endpoint",
     "s3-platform-credentials",
     "timeline",
@@ -98,7 +105,7 @@ pub(super) fn check(path: &CommandPath, scanned: &ScannedArgs, variables: &Varia
         let message = format!("--{flag} applies only to a cluster, not to --from");
         return Err(Failure::bad_arguments(message));
     }
-    check_s3_flags(&command, scanned)?;
+    check_bucket_flags(&command, scanned)?;
     check_output_flags(&command, scanned)?;
     warn_of_connection_flags(&command, path, scanned, variables);
     Ok(())
@@ -117,24 +124,28 @@ fn has_source(scanned: &ScannedArgs, predicate: fn(&Place) -> bool) -> bool {
     operand_texts(scanned).iter().any(holds)
 }
 
-fn check_s3_flags(command: &str, scanned: &ScannedArgs) -> Result {
+fn check_bucket_flags(command: &str, scanned: &ScannedArgs) -> Result {
     let urls = if command.starts_with("backup ") || command == "diff" {
         operand_texts(scanned)
     } else {
         scanned.values("from")
     };
-    let is_s3 = (urls.iter()).any(|url| url.trim_start().to_ascii_lowercase().starts_with("s3:"));
-    match S3_FLAGS.iter().find(|flag| scanned.has(flag)) {
-        // These only read the given directory. `backup run` would take a bucket without its scheme for a new one.
-        Some(flag) if !is_s3 && matches!(command, "backup list" | "backup restore" | "backup verify") => {
-            stderr_line!("Warning: --{flag} has no effect, because the backup is a directory");
-            Ok(())
+    let is_directory = urls.iter().all(|url| local_path(url).is_some());
+    for (flag, schemes) in BUCKET_FLAGS.iter().filter(|(flag, _)| scanned.has(flag)) {
+        if (urls.iter()).any(|url| schemes.iter().any(|scheme| has_scheme(url, scheme))) {
+            continue;
         }
-        Some(flag) if !is_s3 => Err(Failure::bad_arguments(format!(
-            "--{flag} needs a backup at an s3:// URL"
-        ))),
-        _ => Ok(()),
+        // These only read the given directory. `backup run` would take a bucket without its scheme for a new one.
+        if is_directory && matches!(command, "backup list" | "backup restore" | "backup verify") {
+            stderr_line!("Warning: --{flag} has no effect, because the backup is a directory");
+            continue;
+        }
+        let schemes = schemes.join("// or ");
+        return Err(Failure::bad_arguments(format!(
+            "--{flag} needs a backup at an {schemes}// URL"
+        )));
     }
+    Ok(())
 }
 
 /// The values of `--write-out` that one of ringctl's own commands has, for its help.

@@ -203,6 +203,8 @@ mod tests {
         diff A B --s3-platform-credentials | 128 | needs a backup at an s3
         revert -n a -n b | 128 | --namespace is given more than once
         backup run URL --s3-platform-credentials | 128 | needs a backup at an s3
+        backup run URL --platform-credentials | 128 | needs a backup at an s3:// or az:// or gs:// URL
+        backup list az://c/p --s3-endpoint=http://127.0.0.1:1 | 128 | needs a backup at an s3:// URL
         backup restore URL --output=FILE -w table | 4 | does not support
         backup restore URL --output=FILE.1 --output=FILE.2 | 128 | more than once
         usage --to-revision=2 | 128 | needs --from

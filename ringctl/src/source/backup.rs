@@ -11,7 +11,10 @@ pub(crate) struct TargetFlags {
     /// URL of an S3-compatible server, instead of AWS_ENDPOINT_URL or AWS
     #[arg(long)]
     s3_endpoint: Option<String>,
-    /// Without AWS_ACCESS_KEY_ID, get S3 credentials from a web identity or the cloud's metadata service
+    /// Without a key in the environment, get a bucket's credentials from a workload identity or a metadata service
+    #[arg(long)]
+    platform_credentials: bool,
+    /// Like --platform-credentials, but only for S3
     #[arg(long)]
     s3_platform_credentials: bool,
 }
@@ -42,16 +45,16 @@ pub(crate) struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    pub(crate) fn options(&self) -> BucketOptions {
+    pub(crate) fn options(&self, url: &str) -> BucketOptions {
         BucketOptions {
-            endpoint: self.s3_endpoint.clone(),
-            platform_credentials: self.s3_platform_credentials,
+            s3_endpoint: self.s3_endpoint.clone(),
+            platform_credentials: self.platform_credentials || self.s3_platform_credentials && has_scheme(url, "s3:"),
             ..BucketOptions::default()
         }
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<BackupTarget> {
-        Ok(BackupTarget::open(url, &self.options())?)
+        Ok(BackupTarget::open(url, &self.options(url))?)
     }
 }
 
@@ -84,8 +87,12 @@ impl RestorePointFlags {
         let identities = self.identities.identity.iter().map(|path| ("identity", path.into()));
         let timeline = self.timeline.iter().map(|name| ("timeline", name.into()));
         let endpoint = self.target.s3_endpoint.iter().map(|url| ("s3-endpoint", url.into()));
-        let platform = (self.target.s3_platform_credentials).then(|| ("s3-platform-credentials", "true".into()));
-        identities.chain(timeline).chain(endpoint).chain(platform).collect()
+        let switches = [
+            ("platform-credentials", self.target.platform_credentials),
+            ("s3-platform-credentials", self.target.s3_platform_credentials),
+        ];
+        let switches = (switches.into_iter()).filter_map(|(name, is_set)| is_set.then(|| (name, "true".into())));
+        identities.chain(timeline).chain(endpoint).chain(switches).collect()
     }
 
     pub(crate) fn source(&self, url: &str) -> Result<SourceBackup> {
@@ -95,6 +102,10 @@ impl RestorePointFlags {
             timeline: self.timeline.clone(),
         })
     }
+}
+
+pub(crate) fn has_scheme(url: &str, scheme: &str) -> bool {
+    url.trim_start().to_ascii_lowercase().starts_with(scheme)
 }
 
 pub(crate) fn print_warnings(restored: &RestoreOutcome) {

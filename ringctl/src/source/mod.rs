@@ -18,7 +18,7 @@ mod spool;
 mod stored;
 mod stream;
 
-pub(crate) use backup::{IdentityFlags, RestorePointFlags, TargetFlags, print_warnings};
+pub(crate) use backup::{IdentityFlags, RestorePointFlags, TargetFlags, has_scheme, print_warnings};
 pub(crate) use keyspace::{Keyspace, Lookup, Version, current_member};
 pub(crate) use limits::PAGE_BYTES;
 pub(crate) use merge::{Merge, Merged, SortedKeys};

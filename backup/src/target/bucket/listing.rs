@@ -1,7 +1,7 @@
-//! Validates an S3 listing and removes foreign keys from it, before the S3 client parses it.
+//! Validates a listing and removes foreign keys from it, before the client parses it.
 //!
-//! S3 allows any key, but the client fails a whole listing for one with `//`, `..` or a control character. None of
-//! those can be a backup object.
+//! The stores allow any key, but the client fails a whole listing for one with `//`, `..` or a control character.
+//! None of those can be a backup object.
 
 use object_store::path::Path;
 
@@ -12,18 +12,20 @@ pub(super) fn is_valid(response: &[u8]) -> bool {
     // Compatible servers differ in the exact name of the root element.
     let last_tag = response.rsplit_once('<').map(|(_, tag)| tag.trim_end());
     let is_truncated = split_element(&response, "IsTruncated").is_some_and(|(_, text, _)| text == "true");
-    last_tag.is_some_and(|tag| tag.contains("List") && (tag.starts_with('/') || tag.ends_with("/>")))
+    let is_root = |tag: &str| tag.contains("List") || tag.contains("EnumerationResults");
+    last_tag.is_some_and(|tag| is_root(tag) && (tag.starts_with('/') || tag.ends_with("/>")))
         && (!is_truncated || response.contains("<NextContinuationToken>"))
 }
 
-/// Returns the XML of a ListObjectsV2 response without the entries that the client cannot represent exactly.
+/// Returns the XML of a listing, in the form of S3 or of Azure, without the entries that the client cannot represent exactly.
 pub(super) fn without_foreign_keys(response: &[u8]) -> String {
     let is_exact = |key: &str| Path::parse(key).is_ok_and(|path| path.as_ref() == key);
+    let is_folder = |prefix: &str| prefix.strip_suffix('/').is_some_and(is_exact);
     let response = String::from_utf8_lossy(response);
     let response = retain(&response, "Contents", "Key", is_exact);
-    retain(&response, "CommonPrefixes", "Prefix", |prefix| {
-        prefix.strip_suffix('/').is_some_and(is_exact)
-    })
+    let response = retain(&response, "CommonPrefixes", "Prefix", is_folder);
+    let response = retain(&response, "Blob", "Name", is_exact);
+    retain(&response, "BlobPrefix", "Name", is_folder)
 }
 
 /// Keeps the `entry` elements whose `field` is valid. A search for tags is enough, because text has `<` escaped.

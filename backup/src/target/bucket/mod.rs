@@ -1,44 +1,61 @@
-//! An S3 bucket as a backup target. It needs no conditional writes, so any compatible server will do.
+//! A bucket of S3, Azure Blob Storage or Google Cloud Storage as a backup target. It needs no conditional writes, so
+//! any compatible server will do.
 
+mod azure;
+mod failure;
+mod google;
 mod listing;
+mod s3;
+mod settings;
+mod signer;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod trust;
+
+pub use settings::BucketOptions;
 
 use super::{Storage, Upload};
 use crate::limits::TRANSFER_BYTES;
-use crate::{Error, Result, secret};
+use crate::{Error, Result};
 use async_trait::async_trait;
+use azure::BlobDeleter;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use failure::to_io;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutPayload};
+use settings::{Environment, Variables};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
+use transport::Connector;
+use trust::Trust;
 
-/// The number of attempts for one part of an S3 upload, before the whole upload starts again.
+/// The number of attempts for a request that the client does not retry itself.
 const ATTEMPTS: usize = 3;
 
-/// Settings in addition to the `AWS_*` environment variables.
-#[derive(Clone, Debug, Default)]
-pub struct BucketOptions {
-    pub endpoint: Option<String>,
-    /// Whether credentials may come from the platform: a web identity, or a container's or instance's metadata service.
-    pub platform_credentials: bool,
-    /// If any `AWS_*` variable is also set with this before its name, only such variables apply. So one command can
-    /// open two buckets with different credentials.
-    pub variable_prefix: String,
+#[derive(Clone, Copy)]
+pub(super) enum Cloud {
+    S3,
+    Azure,
+    Google,
 }
 
+trait Store: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Store for T {}
+
 pub(crate) struct Bucket {
-    store: AmazonS3,
+    store: Arc<dyn Store>,
+    /// Only Azure has one.
+    deleter: Option<BlobDeleter>,
     prefix: Path,
 }
 
 /// A multipart upload. If it is dropped before `finish`, its parts are discarded in the background.
 struct MultipartWriter {
-    store: AmazonS3,
+    store: Arc<dyn Store>,
     path: Path,
     id: MultipartId,
     parts: Vec<PartId>,
@@ -46,55 +63,57 @@ struct MultipartWriter {
     is_finished: bool,
 }
 
-impl Bucket {
-    /// Opens `BUCKET/PREFIX`.
-    pub(super) fn open(location: &str, options: &BucketOptions) -> Result<Bucket> {
-        Bucket::open_with(builder_from_environment(&options.variable_prefix)?, location, options)
+impl Cloud {
+    pub(super) fn of_scheme(scheme: &str) -> Option<Cloud> {
+        match scheme.to_ascii_lowercase().as_str() {
+            "s3" => Some(Cloud::S3),
+            "az" => Some(Cloud::Azure),
+            "gs" => Some(Cloud::Google),
+            _ => None,
+        }
     }
 
-    fn open_with(builder: AmazonS3Builder, location: &str, options: &BucketOptions) -> Result<Bucket> {
-        let invalid = |cause: String| Error::Config(format!("cannot use s3://{location}: {cause}"));
+    /// The start of the names of its variables, and the ones that replace the parts that a URL must not have.
+    fn variables(self) -> (&'static str, &'static str) {
+        match self {
+            Cloud::S3 => ("AWS_", "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"),
+            Cloud::Azure => ("AZURE_", "AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_SAS_TOKEN"),
+            Cloud::Google => ("GOOGLE_", "GOOGLE_APPLICATION_CREDENTIALS and GOOGLE_BASE_URL"),
+        }
+    }
+}
+
+impl Bucket {
+    /// Opens `BUCKET/PREFIX`.
+    pub(super) fn open(cloud: Cloud, location: &str, options: &BucketOptions) -> Result<Bucket> {
+        Bucket::open_in(&std::env::vars_os().collect(), cloud, location, options)
+    }
+
+    fn open_in(environment: &Environment, cloud: Cloud, location: &str, options: &BucketOptions) -> Result<Bucket> {
+        let (family, replacements) = cloud.variables();
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         let has_query = location.split_once('?').is_some_and(|(_, query)| query.contains('='));
+        // These errors omit the URL, because it may contain a secret.
         if bucket.contains([':', '@']) || has_query {
-            // The error omits the URL, because it may contain a secret.
-            let message = "an s3:// URL takes no credentials, port or query; set AWS_ACCESS_KEY_ID, \
-                           AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead";
+            let message = format!("a bucket's URL takes no credentials, port or query; set {replacements} instead");
+            return Err(Error::Config(message));
+        }
+        if !settings::is_plain_name(bucket) {
+            let message = "invalid backup URL: a bucket name consists of letters, digits, '.', '-' and '_'";
             return Err(Error::Config(message.to_string()));
         }
-        if !is_plain_name(bucket) {
-            return Err(invalid(
-                "a bucket name consists of letters, digits, '.', '-' and '_'".to_string(),
-            ));
-        }
-        let mut builder = builder.with_bucket_name(bucket);
-        check_credentials(&builder, options)?;
-        let configured = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-        let configured = configured.iter().find_map(|key| builder.get_config_value(key));
-        if let Some(endpoint) = options.endpoint.clone().or(configured) {
-            let is_http = endpoint.starts_with("http://");
-            let is_uri = endpoint.parse::<http::Uri>().is_ok();
-            // The S3 client's errors quote the endpoint, so it must not hold credentials.
-            let shown = secret::hide_credentials(&endpoint);
-            if !is_uri || shown != endpoint || !is_http && !endpoint.starts_with("https://") {
-                return Err(invalid(format!(
-                    "the endpoint {shown:?} is not an http or https URL without credentials or a query"
-                )));
+        let prefix = Path::parse(prefix).map_err(|error| settings::unusable(error.into()))?;
+        let variables = Variables::select(environment, &options.variable_prefix, family)?;
+        let connector = Connector::new(Trust::load(environment, &variables)?);
+        let (store, deleter): (Arc<dyn Store>, _) = match cloud {
+            Cloud::S3 => (Arc::new(s3::open(bucket, &variables, options, &connector)?), None),
+            Cloud::Google => (Arc::new(google::open(bucket, &variables, options, &connector)?), None),
+            Cloud::Azure => {
+                let (store, deleter) = azure::open(bucket, &variables, options, &connector)?;
+                (Arc::new(store), Some(deleter))
             }
-            builder = builder.with_allow_http(is_http);
-            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-        }
-        // Retry S3 requests only a few times, so that a failure shows up in the log and the metrics soon.
-        let retry = RetryConfig {
-            max_retries: 3,
-            ..Default::default()
         };
-        let builder = builder.with_http_connector(transport::Connector);
-        let store = builder.with_retry(retry).with_disable_bulk_delete(true).build();
-        Ok(Bucket {
-            store: store.map_err(|error| invalid(error.to_string()))?,
-            prefix: Path::parse(prefix).map_err(|error| invalid(error.to_string()))?,
-        })
+        Ok(Bucket { store, deleter, prefix })
     }
 
     fn path(&self, relative: &str) -> Path {
@@ -127,7 +146,7 @@ impl Storage for Bucket {
     }
 
     async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        self.store.put(&self.path(path), bytes.into()).await?;
+        self.store.put(&self.path(path), bytes.into()).await.map_err(to_io)?;
         Ok(())
     }
 
@@ -135,7 +154,7 @@ impl Storage for Bucket {
         let path = self.path(path);
         Ok(Box::new(MultipartWriter {
             store: self.store.clone(),
-            id: self.store.create_multipart(&path).await?,
+            id: self.store.create_multipart(&path).await.map_err(to_io)?,
             path,
             parts: Vec::new(),
             buffer: Vec::new(),
@@ -144,78 +163,32 @@ impl Storage for Bucket {
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
-        Ok(self.store.delete(&self.path(path)).await?)
-    }
-}
-
-fn is_plain_name(name: &str) -> bool {
-    !name.is_empty()
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-}
-
-/// Like `AmazonS3Builder::from_env`, but trims the values, ignores empty ones, and checks the rest: the S3 client
-/// panics on a value that does not fit into a header or a URL.
-fn builder_from_environment(prefix: &str) -> Result<AmazonS3Builder> {
-    let own = format!("{prefix}AWS_");
-    let has_own = std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(&own));
-    let prefix = if has_own { prefix } else { "" };
-    let mut builder = AmazonS3Builder::new().with_client_options(transport::default_options());
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy();
-        let plain = name.strip_prefix(prefix).filter(|plain| plain.starts_with("AWS_"));
-        let key = plain.and_then(|plain| plain.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().ok());
-        let Some(key) = key else { continue };
-        let value = value
-            .to_str()
-            .ok_or_else(|| Error::Config(format!("{name} is not UTF-8")))?;
-        let value = value.trim_start_matches('\u{feff}').trim();
-        if value.is_empty() {
-            continue;
+        let path = self.path(path);
+        match &self.deleter {
+            Some(deleter) => with_attempts(|| deleter.delete(&path)).await,
+            None => self.store.delete(&path).await.map_err(to_io),
         }
-        let is_valid = match key {
-            AmazonS3ConfigKey::Region | AmazonS3ConfigKey::DefaultRegion => is_plain_name(value),
-            AmazonS3ConfigKey::AccessKeyId | AmazonS3ConfigKey::Token => {
-                value.bytes().all(|byte| byte.is_ascii_graphic())
-            }
-            _ => true,
-        };
-        if !is_valid {
-            return Err(Error::Config(format!(
-                "{name} contains a space, a line break or another invalid character"
-            )));
-        }
-        builder = builder.with_config(key, value);
     }
-    Ok(builder)
 }
 
-/// Without static keys the S3 client would contact a metadata service, which the operator must request explicitly.
-fn check_credentials(builder: &AmazonS3Builder, options: &BucketOptions) -> Result<()> {
-    let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
-    let has_keys = is_set(AmazonS3ConfigKey::AccessKeyId) && is_set(AmazonS3ConfigKey::SecretAccessKey);
-    if has_keys || options.platform_credentials {
-        return Ok(());
+async fn with_attempts<T, F: Future<Output = object_store::Result<T>>>(attempt: impl Fn() -> F) -> io::Result<T> {
+    let mut result = attempt().await;
+    for _ in 1..ATTEMPTS {
+        if matches!(&result, Err(error @ object_store::Error::Generic { .. }) if !failure::is_refusal(error)) {
+            result = attempt().await;
+        }
     }
-    let message = "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass \
-                   --s3-platform-credentials to use the role of this machine or pod";
-    Err(Error::Config(message.to_string()))
+    result.map_err(to_io)
 }
 
 impl MultipartWriter {
-    /// The S3 client does not retry a request that has taken minutes, as a part does on a slow link. Without attempts
+    /// The client does not retry a request that has taken minutes, as a part does on a slow link. Without attempts
     /// of its own, one dropped connection would lose all earlier parts.
     async fn put_part(&mut self, bytes: Vec<u8>) -> io::Result<()> {
         let (payload, index) = (PutPayload::from(bytes), self.parts.len());
         let attempt = || self.store.put_part(&self.path, &self.id, index, payload.clone());
-        let mut result = attempt().await;
-        for _ in 1..ATTEMPTS {
-            if let Err(object_store::Error::Generic { .. }) = result {
-                result = attempt().await;
-            }
-        }
-        self.parts.push(result?);
+        let part = with_attempts(attempt).await?;
+        self.parts.push(part);
         Ok(())
     }
 }
@@ -224,7 +197,7 @@ impl MultipartWriter {
 impl Upload for MultipartWriter {
     async fn append(mut self: Box<Self>, bytes: Bytes) -> io::Result<Box<dyn Upload>> {
         self.buffer.extend_from_slice(&bytes);
-        // Some S3 servers require all parts of a multipart upload but the last to have the same size.
+        // Some servers require all parts of a multipart upload but the last to have the same size.
         while self.buffer.len() > TRANSFER_BYTES {
             let rest = self.buffer.split_off(TRANSFER_BYTES);
             let part = std::mem::replace(&mut self.buffer, rest);
@@ -237,7 +210,10 @@ impl Upload for MultipartWriter {
         let part = std::mem::take(&mut self.buffer);
         self.put_part(part).await?;
         let parts = std::mem::take(&mut self.parts);
-        self.store.complete_multipart(&self.path, &self.id, parts).await?;
+        self.store
+            .complete_multipart(&self.path, &self.id, parts)
+            .await
+            .map_err(to_io)?;
         self.is_finished = true;
         Ok(())
     }

@@ -1,41 +1,106 @@
-//! Tests of the S3 client against a server on the loopback device that misbehaves.
+//! Tests of the stores' clients against a server on the loopback device that misbehaves.
 
 use super::*;
+use aws_lc_rs::encoding::AsDer;
 use object_store::ClientConfigKey;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
+use std::sync::LazyLock;
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 const STALL: Duration = Duration::from_millis(500);
+const CLOUDS: [Cloud; 3] = [Cloud::S3, Cloud::Azure, Cloud::Google];
+/// A response that fits both the start and the completion of an upload.
+const UPLOAD_RESULT: &str = "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>";
 
 type Connection = BufReader<TcpStream>;
 
-/// Opens a bucket on a server that passes each request to `handle`, with the length of its body.
-fn bucket(handle: impl Fn(&mut Connection, usize) -> io::Result<()> + Send + Sync + 'static) -> Bucket {
+/// Starts a server that passes each request to `handle`, with its head and the length of its body. Returns its URL.
+fn serve(handle: impl Fn(&mut Connection, &str, usize) -> io::Result<()> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let options = BucketOptions {
-        endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
-        ..BucketOptions::default()
-    };
+    let url = format!("http://{}", listener.local_addr().unwrap());
     let handle = Arc::new(handle);
     spawn(move || {
         for socket in listener.incoming() {
             let (mut connection, handle) = (BufReader::new(socket.unwrap()), handle.clone());
             spawn(move || {
                 let lines = connection.by_ref().lines().map_while(Result::ok);
-                let lengths = (lines.take_while(|line| !line.is_empty()))
-                    .filter_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
-                let length = lengths.sum();
-                handle(&mut connection, length)
+                let lines: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                let length = |line: &String| line.strip_prefix("content-length: ")?.parse::<usize>().ok();
+                handle(
+                    &mut connection,
+                    &lines.join("\n"),
+                    lines.iter().filter_map(length).sum(),
+                )
             });
         }
     });
-    let client_options = transport::default_options().with_read_timeout(STALL);
-    let builder = AmazonS3Builder::new().with_client_options(client_options);
-    let builder = builder.with_access_key_id("id").with_secret_access_key("key");
-    Bucket::open_with(builder.with_token("session-secret"), "bucket/p&q", &options).unwrap()
+    url
+}
+
+/// Starts a server that makes the status and body of each response from the whole request.
+fn serve_text(answer: impl Fn(&str) -> (u16, String) + Send + Sync + 'static) -> String {
+    serve(move |connection, head, length| {
+        let mut body = vec![0; length];
+        connection.read_exact(&mut body)?;
+        let (status, text) = answer(&format!("{head}\n\n{}", String::from_utf8_lossy(&body)));
+        respond(connection, status, &text)
+    })
+}
+
+fn open_with(cloud: Cloud, variables: &[(&str, &str)], options: &BucketOptions) -> Result<Bucket> {
+    let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
+    Bucket::open_in(&environment.collect(), cloud, "bucket/p&q", options)
+}
+
+fn open(cloud: Cloud, variables: &[(&str, &str)]) -> Result<Bucket> {
+    open_with(cloud, variables, &BucketOptions::default())
+}
+
+fn google_key() -> String {
+    let pair = aws_lc_rs::rsa::KeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
+    let der = pair.as_der().unwrap().as_ref().to_vec();
+    let pem = ringd_config::input::Pem {
+        blocks: vec![("PRIVATE KEY".into(), Ok(der))],
+        ..Default::default()
+    };
+    let key = serde_json::json!({
+        "type": "service_account", "private_key": pem.into_text().unwrap(), "private_key_id": "1", "client_email": "a",
+    });
+    key.to_string()
+}
+
+fn bucket_at(cloud: Cloud, endpoint: &str) -> Bucket {
+    static GOOGLE_KEY: LazyLock<String> = LazyLock::new(google_key);
+    let variables = [
+        ("AWS_ENDPOINT_URL", endpoint),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key"),
+        ("AWS_SESSION_TOKEN", "session-secret"),
+        ("AZURE_STORAGE_SERVICE_ENDPOINT", endpoint),
+        ("AZURE_STORAGE_SAS_TOKEN", "?sp=rwdl&sig=sas-secret%2B%3D\r\n"),
+        ("GOOGLE_BASE_URL", endpoint),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", GOOGLE_KEY.as_str()),
+    ];
+    open(cloud, &variables).unwrap()
+}
+
+/// Opens an S3 bucket on a server that passes each request to `handle`, with the length of its body.
+fn bucket(handle: impl Fn(&mut Connection, usize) -> io::Result<()> + Send + Sync + 'static) -> Bucket {
+    let endpoint = serve(move |connection, _, length| handle(connection, length));
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*endpoint),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key"),
+        ("AWS_SESSION_TOKEN", "session-secret"),
+        ("AWS_READ_TIMEOUT", &format!("{}ms", STALL.as_millis())),
+    ];
+    open(Cloud::S3, &variables).unwrap()
+}
+
+async fn upload(bucket: &Bucket, bytes: &'static str) -> io::Result<()> {
+    bucket.upload("a").await?.append(bytes.into()).await?.finish().await
 }
 
 fn respond_with_headers(connection: &mut Connection, status: u16, length: usize) -> io::Result<()> {
@@ -204,15 +269,183 @@ async fn session_token_in_an_error_is_hidden() {
     assert!(error.contains("ExpiredToken <Token-0>[hidden]<"), "{error}");
 }
 
-/// Checks only the S3 credential settings; no S3 client is built.
+/// Opening a bucket sends no request.
 #[test]
-fn both_static_keys_are_required_by_default() {
-    let check = |builder: &AmazonS3Builder| check_credentials(builder, &BucketOptions::default()).is_ok();
-    let with_id = AmazonS3Builder::new().with_access_key_id("id");
-    assert!(!check(&AmazonS3Builder::new()));
-    assert!(!check(&with_id));
-    assert!(!check(&with_id.clone().with_secret_access_key("")));
-    assert!(check(&with_id.with_secret_access_key("secret")));
+fn complete_static_credentials_are_required_by_default() {
+    let id = ("AWS_ACCESS_KEY_ID", "id");
+    let account = ("AZURE_STORAGE_ACCOUNT", "a");
+    let workload_identity = [
+        account,
+        ("AZURE_CLIENT_ID", "c"),
+        ("AZURE_TENANT_ID", "t"),
+        ("AZURE_FEDERATED_TOKEN_FILE", "token"),
+    ];
+    for (cloud, variables) in [
+        (Cloud::S3, &[][..]),
+        (Cloud::S3, &[id]),
+        (Cloud::S3, &[id, ("AWS_SECRET_ACCESS_KEY", "")]),
+        (Cloud::Azure, &[account, ("AZURE_STORAGE_KEY", "\n")]),
+        (Cloud::Azure, &[account, ("AZURE_CLIENT_SECRET", "s")]),
+        (Cloud::Azure, &[account, ("AZURE_USE_AZURE_CLI", "true")]),
+        (Cloud::Azure, &workload_identity),
+        (Cloud::Google, &[("GOOGLE_SKIP_SIGNATURE", "true")]),
+    ] {
+        let error = open(cloud, variables).err().unwrap().to_string();
+        assert!(error.contains("pass --platform-credentials"), "{variables:?}: {error}");
+    }
+    assert!(open(Cloud::S3, &[id, ("AWS_SECRET_ACCESS_KEY", "secret")]).is_ok());
+}
+
+#[tokio::test]
+async fn azure_takes_a_token_from_the_platform_only_if_it_has_no_other_credentials() {
+    let endpoint = serve_text(|request| {
+        let token = |name| format!(r#"{{"access_token": "{name}", "expires_in": 999, "expires_on": "9999999999"}}"#);
+        match request {
+            _ if request.starts_with("GET /identity") => (200, token("platform")),
+            _ if request.contains("client_secret=right") => (200, token("principal")),
+            _ if request.contains("Bearer platform") => (400, "by the platform".into()),
+            _ if request.contains("Bearer principal") => (400, "by the principal".into()),
+            _ => (401, request.into()),
+        }
+    });
+    let options = BucketOptions {
+        platform_credentials: true,
+        ..BucketOptions::default()
+    };
+    for (secret, expected) in [
+        ("", "by the platform"),
+        ("right", "by the principal"),
+        ("wrong", "client_secret=[hidden]"),
+    ] {
+        let variables = [
+            ("AZURE_STORAGE_ENDPOINT", &*endpoint),
+            ("AZURE_AUTHORITY_HOST", &endpoint),
+            ("AZURE_MSI_ENDPOINT", &format!("{endpoint}/identity")),
+            ("AZURE_TENANT_ID", "t"),
+            ("AZURE_CLIENT_ID", "c"),
+            ("AZURE_CLIENT_SECRET", secret),
+        ];
+        let bucket = open_with(Cloud::Azure, &variables, &options).unwrap();
+        let error = bucket.folders().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn invalid_variable_is_named_and_not_quoted() {
+    for (cloud, name, value) in [
+        (Cloud::S3, "AWS_CA_BUNDLE", "-----BEGIN CERTIFICATE-----\nsecret"),
+        (Cloud::S3, "AWS_CA_BUNDLE", "/dev/null"),
+        (Cloud::Azure, "SSL_CERT_FILE", "/dev/null"),
+        (Cloud::Azure, "AZURE_STORAGE_KEY", "secret!"),
+        (Cloud::Azure, "AZURE_STORAGE_ACCOUNT", "secret/"),
+        (Cloud::Azure, "AZURE_STORAGE_TOKEN", "secret\nsecret"),
+        (Cloud::Azure, "AZURE_STORAGE_CONNECTION_STRING", "secret"),
+        (Cloud::Azure, "AZURE_STORAGE_CONNECTION_STRING", "AccountKey=secret!"),
+        (Cloud::Google, "GOOGLE_SERVICE_ACCOUNT_KEY", "\"secret\""),
+        (Cloud::Google, "GOOGLE_APPLICATION_CREDENTIALS", "{\"a\": \"secret\"}"),
+    ] {
+        let error = open(cloud, &[(name, value)]).err().unwrap().to_string();
+        assert!(error.starts_with(name) && !error.contains("secret"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn credentials_that_a_server_quotes_are_hidden() {
+    let endpoint = serve_text(|request| (403, format!("{request} {}", request.replace("%2B%3D", "+="))));
+    for cloud in CLOUDS {
+        let bucket = bucket_at(cloud, &endpoint);
+        for error in [
+            bucket.folders().await.unwrap_err(),
+            bucket.read("a", None).await.unwrap_err(),
+            bucket.write("a", Bytes::new()).await.unwrap_err(),
+            bucket.delete("a").await.unwrap_err(),
+        ] {
+            // A JWT begins with `eyJ`.
+            let error = error.to_string();
+            let is_hidden = !error.contains("-secret") && !error.contains("Bearer eyJ");
+            assert!(is_hidden && error.contains("[hidden]"), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn refused_write_or_deletion_is_permission_denied() {
+    for cloud in CLOUDS {
+        for (status, body, is_refusal) in [
+            (403, "AccessDenied", true),
+            (409, "BlobImmutableDueToPolicy", true),
+            (412, "PreconditionFailed", true),
+            (400, "Object is WORM protected and cannot be overwritten", true),
+            (400, "InvalidBlockList", false),
+            (401, "Unauthorized", false),
+        ] {
+            // An upload is refused only at its completion.
+            let endpoint = serve_text(move |request| {
+                let is_early = ["?uploads", "partNumber=", "blockid="].map(|mark| request.contains(mark));
+                if is_early.contains(&true) {
+                    return (200, UPLOAD_RESULT.into());
+                }
+                (status, body.into())
+            });
+            let bucket = bucket_at(cloud, &endpoint);
+            let write = bucket.write("a", "x".into()).await;
+            for result in [write, upload(&bucket, "x").await, bucket.delete("a").await] {
+                let error = result.unwrap_err();
+                assert_eq!(error.kind() == io::ErrorKind::PermissionDenied, is_refusal, "{error}");
+                assert!(error.to_string().contains(body), "{error}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn uploads_carry_a_signed_checksum_that_old_servers_know() {
+    let endpoint = serve_text(|request| {
+        let is_data = request.ends_with("\n\nabc");
+        let has_checksum = request.contains("\ncontent-md5: kAFQmDzST7DWlj99KOF/cg==\n");
+        let is_signed = !request.contains("SignedHeaders=") || request.contains("SignedHeaders=content-md5;");
+        if is_data && !(has_checksum && is_signed) || request.contains("x-amz-checksum") {
+            return (400, request.into());
+        }
+        (200, UPLOAD_RESULT.into())
+    });
+    for cloud in CLOUDS {
+        let bucket = bucket_at(cloud, &endpoint);
+        bucket.write("a", "abc".into()).await.unwrap();
+        upload(&bucket, "abc").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn azure_lists_a_folder_of_two_levels_without_foreign_names() {
+    let endpoint = serve_text(|request| {
+        let properties = "<Properties><Last-Modified>Sat, 31 Jan 2026 09:30:00 GMT</Last-Modified>\
+                          <Content-Length>7</Content-Length><Content-Type>a</Content-Type></Properties>";
+        let blob = |name| format!("<Blob><Name>p&amp;q/t/heads/{name}</Name>{properties}</Blob>");
+        let folder = "<BlobPrefix><Name>p&amp;q/t/heads//</Name></BlobPrefix>";
+        let blobs = ["..", "a", "tab\t"].map(blob).concat();
+        if !request.contains("prefix=p%26q%2Ft%2Fheads%2F&") {
+            return (200, "<html><Blobs/></html>".into());
+        }
+        let listing = format!("<EnumerationResults><Blobs>{blobs}{folder}</Blobs></EnumerationResults>");
+        (200, listing)
+    });
+    let bucket = bucket_at(Cloud::Azure, &endpoint);
+    assert_eq!(bucket.list("t/heads").await.unwrap(), [("t/heads/a".to_string(), 7)]);
+    assert!(bucket.folders().await.is_err());
+}
+
+#[tokio::test]
+async fn proxy_of_a_store_is_used() {
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*serve_text(|_| (400, "direct".into()))),
+        ("AWS_PROXY_URL", &serve_text(|_| (400, "proxied".into()))),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key"),
+    ];
+    let error = open(Cloud::S3, &variables).unwrap().folders().await.unwrap_err();
+    assert!(error.to_string().contains("proxied"), "{error}");
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use crate::online::invocation::Invocation;
 pub(crate) enum Backup {
     /// Follows the cluster, and stores full backups and every revision
     ///
-    /// The URL is a directory or s3://BUCKET/PREFIX. The command runs until it is stopped, and retries if the cluster
-    /// or the target fails.
+    /// The URL is a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. The command runs until
+    /// it is stopped, and retries if the cluster or the target fails.
     #[command(override_usage = "<URL>")]
     Run(run::BackupRunArgs),
     /// Lists the revisions and times that can be restored
@@ -30,7 +30,8 @@ pub(crate) enum Backup {
 
 impl Backup {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
-        let [url] = (invocation.operands).exactly("expected one URL: a directory or s3://BUCKET/PREFIX")?;
+        let [url] =
+            (invocation.operands).exactly("expected one URL: a directory, or s3://, az:// or gs://BUCKET/PREFIX")?;
         match self {
             Backup::Run(command) => command.run(invocation, &url).await,
             Backup::List(command) => command.run(invocation, &url).await,

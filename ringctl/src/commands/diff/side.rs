@@ -145,7 +145,7 @@ impl Opener<'_> {
         }
         let options = BucketOptions {
             variable_prefix: format!("{}_", side.label()),
-            ..self.target.options()
+            ..self.target.options(name)
         };
         Ok(Some(Source::Backup(SourceBackup {
             target: BackupTarget::open(name, &options)?,

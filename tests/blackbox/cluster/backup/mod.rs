@@ -2,6 +2,7 @@
 
 mod bumped;
 mod clock;
+mod clouds;
 mod damage;
 mod encryption;
 mod faults;

@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use support::server::{Program, Server, bound_to_this_thread, tool};
 use support::{confined, incompressible, skipped, wait};
 
-const ENDPOINT: &str = "http://127.0.0.1:8333";
+pub(super) const ENDPOINT: &str = "http://127.0.0.1:8333";
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "List", "Write"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 /// Runs a program with the current directory as its /tmp. SeaweedFS has sockets with fixed names there, and cannot
@@ -17,19 +17,22 @@ const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin"
 const WITH_PRIVATE_TMP: &str = r#"exec 3<"$0" && mount --bind . /tmp && cd /tmp && exec /proc/self/fd/3 "$@""#;
 
 /// The process, and the path of its log.
-struct S3Server(Child, PathBuf);
+pub(super) struct BucketServer(Child, PathBuf);
 
-impl S3Server {
-    fn start(program: PathBuf, directory: &Path) -> S3Server {
-        fs::write(directory.join("s3.json"), IDENTITIES).unwrap();
-        let log = File::create(directory.join("s3.log")).unwrap();
+impl BucketServer {
+    pub(super) fn spawn(command: &mut Command, directory: &Path) -> BucketServer {
+        let path = directory.join("server.log");
+        let log = File::create(&path).unwrap();
+        command.current_dir(directory).stdout(log.try_clone().unwrap());
+        BucketServer(command.stderr(log).spawn().unwrap(), path)
+    }
+
+    /// Without identities, SeaweedFS accepts every request.
+    pub(super) fn seaweedfs(program: PathBuf, directory: &Path, identities: &str) -> BucketServer {
+        fs::write(directory.join("s3.json"), identities).unwrap();
         let mut command = bound_to_this_thread("unshare".into());
         command.args(["--mount", "sh", "-c", WITH_PRIVATE_TMP]).arg(program);
-        command
-            .env_clear()
-            .current_dir(directory)
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
+        command.env_clear();
         command.args([
             "-logdir=.",
             "server",
@@ -48,13 +51,8 @@ impl S3Server {
             "-master.peers=none",
             "-master.volumeSizeLimitMB=64",
         ]);
-        let server = S3Server(
-            command
-                .args(["-volume.max=32", "-volume.minFreeSpace=0"])
-                .spawn()
-                .unwrap(),
-            directory.join("s3.log"),
-        );
+        command.args(["-volume.max=32", "-volume.minFreeSpace=0"]);
+        let server = BucketServer::spawn(&mut command, directory);
         // SeaweedFS creates a missing bucket on the first write, so a running backup can get there first and make the
         // creation fail with 409.
         wait::until("the bucket", || {
@@ -73,13 +71,13 @@ fn bucket_request_succeeds(method_option: &str) -> bool {
     output(&mut curl).code == Some(0)
 }
 
-impl Drop for S3Server {
+impl Drop for BucketServer {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
         if std::thread::panicking() {
             let log = fs::read_to_string(&self.1).unwrap_or_default();
-            eprintln!("the log of the S3 server:\n{log}");
+            eprintln!("the log of the bucket's server:\n{log}");
         }
     }
 }
@@ -99,7 +97,7 @@ fn back_up_and_restore(program: PathBuf) {
     ];
     backup.start(&server.address(), &[]);
     backup.wait_for_metric("target_errors_total", 1.0);
-    let _s3 = S3Server::start(program, backup.scratch.path());
+    let _s3 = BucketServer::seaweedfs(program, backup.scratch.path(), IDENTITIES);
     backup.wait_for_revision(1);
     let middle = put(&server, "key", "before the kill");
     backup.kill();
@@ -192,7 +190,7 @@ fn backup_is_ready_only_once_it_was_written_and_read_back() {
         let server = Server::subject(&[]);
         let mut backup = BackupFixture::new();
         backup.url = "s3://backups/ready".to_string();
-        let _s3 = S3Server::start(program, backup.scratch.path());
+        let _s3 = BucketServer::seaweedfs(program, backup.scratch.path(), IDENTITIES);
         for (endpoint, key, expected) in [
             (&*proxy_without_ranges(), "test-secret", "see the log"),
             (ENDPOINT, "wrong", "the backup target does not work"),
@@ -222,7 +220,7 @@ fn backup_to_s3_waits_for_the_server_resumes_restores_and_expires() {
     with_s3_program(back_up_and_restore);
 }
 
-fn with_s3_program(test: fn(PathBuf)) {
+pub(super) fn with_s3_program(test: fn(PathBuf)) {
     let program = tool("").join("seaweedfs/weed");
     match program.exists() {
         true => confined::in_network_namespace(move || test(program)),

@@ -42,6 +42,16 @@ fn secrets_in_arguments_and_key_files_are_not_echoed() {
     assert_hidden(&["get", "key", "--cert=keys", &format!("--key=LS0tLS1CRUdJTiBF{SECRET}")]);
     assert_hidden(&["backup", "list", &format!("other://id:{SECRET}@bucket")]);
     assert_hidden(&["backup", "list", &format!("s3://bucket?secret={SECRET}")]);
+    for url in [
+        "az://container/p",
+        "az:/container",
+        "gs://bucket",
+        "https://localhost/c",
+    ] {
+        assert_hidden(&["backup", "list", &format!("{url}?sp=r&sig={SECRET}")]);
+    }
+    assert_hidden(&["diff", &format!("az://container/p?sp=r&sig={SECRET}"), "target"]);
+    assert_hidden(&["backup", "list", &format!("AccountName=a;AccountKey={SECRET}")]);
     assert_hidden(&[
         "backup",
         "list",
