@@ -259,7 +259,7 @@ fn bad_files_get_errors_that_name_the_cause() {
         (whole[..whole.len() / 2].to_vec(), "is truncated"),
         (flipped[..flipped.len() - 10].to_vec(), "is truncated"),
         (flipped, "is corrupt"),
-        (b"\xfd7zXZ\0".to_vec(), "compressed with xz; unpack it"),
+        (b"\xfd7zXZ\0".to_vec(), "if it is compressed or encrypted, unpack it"),
         (Vec::new(), "is empty"),
         (b"some text".repeat(2000), "not a bbolt file"),
         (guard, "holds no data, so copy the whole `member` directory"),
