@@ -97,7 +97,7 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
     let restored = match own_files {
         Some(mut own_files) => {
             fences::warn_of_database(&mut own_files);
-            restore_space::check(&mut own_files, &backup, target.volume())?;
+            restore_space::check(&mut own_files, &backup, target.volumes())?;
             page_file::restore(own_files, &backup)?
         }
         None => {
@@ -105,7 +105,7 @@ pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) ->
             if let Ok(mut database) = Database::open(&backup.database, Operation::ReadData, Duration::from_nanos(1)) {
                 database.shows_progress = false;
                 fences::warn_of_database(&mut database);
-                restore_space::check(&mut database, &backup, target.volume())?;
+                restore_space::check(&mut database, &backup, target.volumes())?;
             }
             // Choosing the compression dictionaries takes a pass of its own.
             let passes = 1 + u64::from(arguments.value_compression);
@@ -308,9 +308,10 @@ impl RestoreTarget {
         })
     }
 
-    /// A directory on the volume of the page file that outlasts a failure.
-    fn volume(&self) -> &Path {
-        self.staging.path().parent().unwrap_or(&self.data)
+    /// Directories on the volumes of the page file and of the WAL. They outlast a failure, so an error can name them.
+    fn volumes(&self) -> [&Path; 2] {
+        let stagings = [&self.staging, self.wal_staging.as_ref().unwrap_or(&self.staging)];
+        stagings.map(|staging| staging.path().parent().unwrap_or(&self.data))
     }
 
     /// Renames the directories into place. The WAL goes first, because ringd refuses to start on a WAL alone.

@@ -72,7 +72,7 @@ fn offline_commands_refuse_a_small_disk_and_accept_one_without_a_size() {
         ("salvaged", format!("salvage {data} ")),
         (
             "restored",
-            format!("snapshot restore {pages} --value-compression=false --data-dir="),
+            format!("snapshot restore {pages} --value-compression=false --keep-revisions --data-dir="),
         ),
     ] {
         let run = |mount: &MountedFileSystem| offline(&format!("{line}{}/{name}", mount.path().display()));
@@ -80,6 +80,9 @@ fn offline_commands_refuse_a_small_disk_and_accept_one_without_a_size() {
         assert_succeeds(run(&ramfs));
     }
     let directory = ramfs.path().display().to_string();
+    let wal = format!("--wal-dir={}/wal", small.path().display());
+    let restore = format!("snapshot restore {pages} --data-dir={directory}/other {wal}");
+    assert_refused(offline(&restore), &small.path(), "another --wal-dir");
     let mut status = ringctl(&["snapshot", "status", "-"]);
     let converted = File::open(format!("{directory}/converted")).unwrap();
     assert_succeeds(output(status.env("TMPDIR", &directory).stdin(converted)));
@@ -90,7 +93,7 @@ fn offline_commands_refuse_a_small_disk_and_accept_one_without_a_size() {
 
 #[test]
 fn restore_needs_space_only_for_the_compressed_data() {
-    let Some(mount) = MountedFileSystem::tmpfs(32 << 20) else {
+    let Some(mount) = MountedFileSystem::tmpfs(104 << 20) else {
         return;
     };
     let scratch = tempfile::tempdir().unwrap();
