@@ -19,12 +19,12 @@ const PEM_BODY_MARKS: [&str; 6] = [
     "MIG2AGEAMB",
     "MC4CAQAWBQ",
 ];
-/// The fields of an Azure connection string that hold a secret. A field ends at a semicolon.
-const AZURE_FIELDS: [&str; 2] = ["ACCOUNTKEY=", "SHAREDACCESSSIGNATURE="];
+/// The fields of an Azure connection string or URL that hold a secret.
+const AZURE_FIELDS: [&str; 4] = ["ACCOUNTKEY=", "SHAREDACCESSSIGNATURE=", "?SIG=", "&SIG="];
 /// A word of this many letters and digits is taken for encoded key material, not for part of a file name.
 const ENCODED_KEY_CHARACTERS: usize = 40;
 
-/// Replaces the private keys of age and in PEM format, also in base64, and those in Azure's connection strings.
+/// Replaces the private keys of age and in PEM format, also in base64, and those in Azure's connection strings and URLs.
 pub fn hide_private_keys(text: &str) -> Cow<'_, str> {
     let upper = text.to_ascii_uppercase();
     let (mut shown, mut done) = (String::new(), 0);

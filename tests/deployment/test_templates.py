@@ -161,7 +161,7 @@ class Templates(unittest.TestCase):
         for owner, kind in (("Deployment/ringd-backup", "containers"), ("StatefulSet/ringd", "initContainers")):
             container = pods[owner]["spec"][kind][0]
             volumes = {each["name"]: each for each in pods[owner]["spec"]["volumes"]}
-            mounts = {each["mountPath"]: volumes[each["name"]] for each in container["volumeMounts"]}
+            mounts = {each["mountPath"]: volumes.get(each["name"], {}) for each in container["volumeMounts"]}
             settings = {each["name"]: each.get("value") for each in container["env"]}
             settings |= dict(each.split("=", 1) for each in container["args"] if "=" in each)
             for setting, secret, key in (

@@ -13,6 +13,8 @@ use support::{confined, incompressible, skipped, wait};
 const MINIO: &str = "https://127.0.0.1:9000";
 const AZURITE: &str = "https://127.0.0.1:10000/account";
 const AZURE_KEY: &str = "the key of the test's account";
+const OPEN_IDENTITIES: &str = r#"{"identities": [{"name": "anonymous", "actions": ["Read", "List", "Write"]},
+    {"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 
 /// Runs a command line without quotes in a directory, and returns its output.
 fn openssl(directory: &Path, line: &str) -> String {
@@ -170,21 +172,35 @@ fn backup_to_azure_works_with_a_sas_of_the_container_and_with_the_account_key() 
         diff.envs([("B_AZURE_STORAGE_ACCOUNT", "account"), ("B_AZURE_STORAGE_KEY", &key)]);
         assert_succeeds(output(&mut diff));
 
+        backup.environment[2].1 = container_sas("r");
+        let refusal = backup.run("list", &["--debug"]);
+        let (_, signature) = backup.environment[2].1.split_once("sig=").unwrap();
+        assert!(!refusal.error.contains(signature), "{refusal:?}");
+        assert_fails(refusal, &["403"]);
+
         // A connection string replaces the SAS, with which nothing could be written.
         backup.url = "az://backups/cluster two".to_string();
-        backup.environment[2].1 = container_sas("rl");
         let connection = format!("AccountName=account;AccountKey={key};BlobEndpoint={AZURITE};");
         backup.environment.push(("AZURE_STORAGE_CONNECTION_STRING", connection));
         back_up_restore_and_expire(&mut backup);
     });
 }
 
-/// No emulator has Google's XML API, but its requests are those of S3 with a token, which this server ignores.
+/// Renames the header with Google's token, so that an S3 server takes the request for an anonymous one.
+fn ignore_token(bytes: &mut [u8]) -> bool {
+    const HEADER: &[u8] = b"\nauthorization: Bearer eyJ";
+    if let Some(start) = bytes.windows(HEADER.len()).position(|window| window == HEADER) {
+        bytes[start + 1] = b'x';
+    }
+    true
+}
+
+/// fake-gcs-server lacks the uploads of Google's XML API. Apart from the token, its requests are those of S3.
 #[test]
 fn backup_through_googles_client_works_on_an_open_s3_server() {
     s3::with_s3_program(|program| {
         let mut backup = BackupFixture::new();
-        let _server = BucketServer::seaweedfs(program, backup.scratch.path(), "{}");
+        let _server = BucketServer::seaweedfs(program, backup.scratch.path(), OPEN_IDENTITIES);
         let key = serde_json::json!({
             "type": "service_account",
             "client_email": "backup@example.invalid",
@@ -198,7 +214,7 @@ fn backup_through_googles_client_works_on_an_open_s3_server() {
                 "GOOGLE_APPLICATION_CREDENTIALS",
                 backup.path("key.json").display().to_string(),
             ),
-            ("GOOGLE_BASE_URL", s3::ENDPOINT.to_string()),
+            ("GOOGLE_BASE_URL", s3::proxy(ignore_token)),
         ];
         back_up_restore_and_expire(&mut backup);
     });

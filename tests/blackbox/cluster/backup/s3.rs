@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use support::server::{Program, Server, bound_to_this_thread, tool};
 use support::{confined, incompressible, skipped, wait};
 
-pub(super) const ENDPOINT: &str = "http://127.0.0.1:8333";
+const ENDPOINT: &str = "http://127.0.0.1:8333";
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "List", "Write"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 /// Runs a program with the current directory as its /tmp. SeaweedFS has sockets with fixed names there, and cannot
@@ -27,7 +27,6 @@ impl BucketServer {
         BucketServer(command.stderr(log).spawn().unwrap(), path)
     }
 
-    /// Without identities, SeaweedFS accepts every request.
     pub(super) fn seaweedfs(program: PathBuf, directory: &Path, identities: &str) -> BucketServer {
         fs::write(directory.join("s3.json"), identities).unwrap();
         let mut command = bound_to_this_thread("unshare".into());
@@ -161,16 +160,21 @@ fn back_up_and_restore(program: PathBuf) {
 
 /// The URL of a proxy for the S3 server that fails every request for a range, which only a restore depends on.
 fn proxy_without_ranges() -> String {
+    proxy(|bytes| !String::from_utf8_lossy(bytes).contains("\nrange:"))
+}
+
+/// The URL of a proxy for the S3 server. `passes` may change what a client sends, or end its connection.
+pub(super) fn proxy(passes: fn(&mut [u8]) -> bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let relay = |mut client: TcpStream| {
+    let relay = move |mut client: TcpStream| {
         let mut server = TcpStream::connect(ENDPOINT.trim_start_matches("http://"))?;
         let mut responses = (server.try_clone()?, client.try_clone()?);
         std::thread::spawn(move || io::copy(&mut responses.0, &mut responses.1));
         let mut buffer = [0; 8192];
         loop {
             let length = client.read(&mut buffer)?;
-            if length == 0 || String::from_utf8_lossy(&buffer[..length]).contains("\nrange:") {
+            if length == 0 || !passes(&mut buffer[..length]) {
                 return server.shutdown(Shutdown::Both);
             }
             server.write_all(&buffer[..length])?;

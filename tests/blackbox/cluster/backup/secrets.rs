@@ -49,8 +49,9 @@ fn secrets_in_arguments_and_key_files_are_not_echoed() {
         "https://localhost/c",
     ] {
         assert_hidden(&["backup", "list", &format!("{url}?sp=r&sig={SECRET}")]);
+        assert_hidden(&["history", "key", &format!("--from={url}?sp=r&sig={SECRET}")]);
     }
-    assert_hidden(&["diff", &format!("az://container/p?sp=r&sig={SECRET}"), "target"]);
+    assert_hidden(&["diff", &format!("az:/container?sp=r&sig={SECRET}"), "target"]);
     assert_hidden(&["backup", "list", &format!("AccountName=a;AccountKey={SECRET}")]);
     assert_hidden(&[
         "backup",
