@@ -301,10 +301,10 @@ async fn azure_takes_a_token_from_the_platform_only_if_it_has_no_other_credentia
     let endpoint = serve_text(|request| {
         let token = |name| format!(r#"{{"access_token": "{name}", "expires_in": 999, "expires_on": "9999999999"}}"#);
         match request {
-            _ if request.starts_with("GET /identity") => (200, token("platform")),
-            _ if request.contains("client_secret=right") => (200, token("principal")),
-            _ if request.contains("Bearer platform") => (400, "by the platform".into()),
-            _ if request.contains("Bearer principal") => (400, "by the principal".into()),
+            _ if request.starts_with("GET /identity") => (200, token("token-1")),
+            _ if request.contains("client_secret=right") => (200, token("token-2")),
+            _ if request.contains("Bearer token-1") => (400, "by the platform".into()),
+            _ if request.contains("Bearer token-2") => (400, "by the principal".into()),
             _ => (401, request.into()),
         }
     });

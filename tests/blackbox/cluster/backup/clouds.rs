@@ -78,7 +78,7 @@ fn back_up_to_minio(program: PathBuf) {
     ];
     assert_fails(backup.run("list", &[]), &["Connection refused"]);
     // No resolver is asked for a name with so long a label.
-    let unknown = format!("--s3-endpoint=https://{}.invalid", "a".repeat(64));
+    let unknown = format!("--s3-endpoint=http://{}.invalid", "a".repeat(64));
     assert_fails(backup.run("list", &[&unknown]), &["dns error"]);
 
     let mut command = bound_to_this_thread(program);
