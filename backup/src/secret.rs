@@ -24,7 +24,7 @@ const AZURE_FIELDS: [&str; 4] = ["ACCOUNTKEY=", "SHAREDACCESSSIGNATURE=", "?SIG=
 /// A word of this many letters and digits is taken for encoded key material, not for part of a file name.
 const ENCODED_KEY_CHARACTERS: usize = 40;
 
-/// Replaces the private keys of age and in PEM format, also in base64, and those in Azure's connection strings and URLs.
+/// Replaces the private keys of age and in PEM format, also in base64, and Azure's keys and signatures.
 pub fn hide_private_keys(text: &str) -> Cow<'_, str> {
     let upper = text.to_ascii_uppercase();
     let (mut shown, mut done) = (String::new(), 0);

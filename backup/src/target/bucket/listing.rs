@@ -17,7 +17,7 @@ pub(super) fn is_valid(response: &[u8]) -> bool {
         && (!is_truncated || response.contains("<NextContinuationToken>"))
 }
 
-/// Returns the XML of a listing, in the form of S3 or of Azure, without the entries that the client cannot represent exactly.
+/// Returns the XML of an S3 or Azure listing without the entries that the client cannot represent exactly.
 pub(super) fn without_foreign_keys(response: &[u8]) -> String {
     let is_exact = |key: &str| Path::parse(key).is_ok_and(|path| path.as_ref() == key);
     let is_folder = |prefix: &str| prefix.strip_suffix('/').is_some_and(is_exact);
