@@ -170,9 +170,9 @@ fn data_directory_that_misses_a_member_by_a_level_is_reported() {
 fn backend_quota_takes_a_unit_in_usage_and_export() {
     let mut server = Server::start(Program::Ringd, &[]);
     server.stop();
-    let run = |line: &str| ringctl(&server.data_directory(), &format!("{line} --data-dir=."));
-    run("usage -w json --quota-backend-bytes=8GiB").expect(0, &["8589934592"]);
-    run("export --etcd-version=3.7 --quota-backend-bytes=1KiB").expect(0, &["exported", "quota"]);
+    let run = |line: &str| ringctl(&server.data_directory(), line);
+    run("usage --from=. -w json --quota-backend-bytes=8GiB").expect(0, &["8589934592"]);
+    run("export --data-dir=. --etcd-version=3.7 --quota-backend-bytes=1KiB").expect(0, &["exported", "quota"]);
 }
 
 #[test]
