@@ -77,7 +77,7 @@ fn missing_segment_without_revisions_is_a_gap() {
     let mut timeline = timeline(&[5], &[]);
     timeline.head.as_mut().unwrap().position.next_sequence = 11;
     assert_eq!(ranges(&timeline), [(5, 100, 100)]);
-    assert!(timeline.problems()[0].contains("(changes of leases) is missing"));
+    assert!(timeline.problems()[0].contains("(changes of leases or users) is missing"));
 }
 
 #[test]

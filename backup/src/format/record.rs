@@ -20,8 +20,9 @@
 //!   int64 revision = 6;
 //!   // Users, roles, the auth status and quotas. An empty value deletes a row. If has_all_accounts, so does absence.
 //!   repeated Row rows = 7; bool has_all_accounts = 8;
-//!   // The users are from etcd's API, and keep the passwords that they had.
-//!   bool lacks_passwords = 9;
+//!   // The users are from etcd's API, and keep the passwords that they had. They apply only to a full backup that has
+//!   // at least this count of auth changes.
+//!   bool lacks_passwords = 9; uint64 auth_changes = 10;
 //! }
 //! ```
 
@@ -108,6 +109,8 @@ pub(crate) struct MetadataChanges {
     pub has_all_accounts: bool,
     #[prost(bool, tag = "9")]
     pub lacks_passwords: bool,
+    #[prost(uint64, tag = "10")]
+    pub auth_changes: u64,
 }
 
 /// The same encoding as etcd's `leasepb.Lease`.

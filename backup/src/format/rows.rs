@@ -5,7 +5,7 @@ use super::record::{BucketRow, MetadataChanges};
 use super::{BackedUpAuthStatus, hexadecimal};
 use bytes::Bytes;
 use prost::Message;
-use ringd_proto::authpb::{User, UserAddOptions};
+use ringd_proto::authpb::User;
 use ringd_state_machine::state::backend::names;
 use ringd_wire_format::bounded;
 use serde::{Deserialize, Serialize};
@@ -111,18 +111,16 @@ impl MetadataRows {
         rows.iter().for_each(|row| self.set(row));
     }
 
-    /// Gives a user that lacks its password the present one. A new user gets none, so nobody can log in with one.
+    /// Gives a user that lacks its password the present one.
     fn completed(&self, row: &BucketRow, lacks_password: bool) -> BucketRow {
-        if !lacks_password || row.bucket != names::AUTH_USERS || row.value.is_empty() {
+        let is_lacking = lacks_password && row.bucket == names::AUTH_USERS && !row.value.is_empty();
+        let Some(present) = self.get(&row.bucket, &row.key).filter(|_| is_lacking) else {
             return row.clone();
-        }
-        let new = User {
-            name: row.key.clone(),
-            options: Some(UserAddOptions { no_password: true }),
-            ..Default::default()
         };
-        let mut user = self.get(&row.bucket, &row.key).map_or(new, |value| decode_user(value));
-        user.roles = decode_user(&row.value).roles;
+        let user = User {
+            roles: decode_user(&row.value).roles,
+            ..decode_user(present)
+        };
         BucketRow::new(names::AUTH_USERS, row.key.clone(), user.encode_to_vec())
     }
 

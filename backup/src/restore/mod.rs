@@ -84,8 +84,8 @@ impl SourceBackup {
             (None, _) => Ok(None),
             (Some(last_whole), StaleUsers::Refuse) => Err(Error::StaleUsers { last_whole }),
             (Some(last_whole), StaleUsers::Warn) => Ok(Some(format!(
-                "users and roles are whole as of {last_whole}; later changes to them are missing where the backup did \
-                 not see them, and a later user can lack its password"
+                "users and roles are whole only as of {last_whole}; later changes to them are missing, or lack their \
+                 revisions"
             ))),
         }
     }

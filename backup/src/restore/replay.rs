@@ -5,6 +5,7 @@ use super::SourceBackup;
 use super::plan::RestorePlan;
 use super::segment::read_segment;
 use crate::catalog::ListedBackupFile;
+use crate::format::FullBackupMetadata;
 use crate::format::object::BackupFileReader;
 use crate::format::record::{BackupRecord, BucketRow, MetadataChanges, RevisionRecord};
 use crate::format::rows::MetadataRows;
@@ -15,7 +16,6 @@ use futures_util::{StreamExt, stream};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
-use serde::de::IgnoredAny;
 use std::ops::RangeInclusive;
 
 /// Metadata is polled, so its changes can follow later revisions. This many segments after the restore point are
@@ -78,7 +78,7 @@ pub(crate) async fn replay(
     progress: &dyn Fn(u64),
     mut visit: impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
-    replay_full(source, plan, progress, &mut visit).await?;
+    let full = replay_full(source, plan, progress, &mut visit).await?;
     let timeline = &plan.summary.timeline;
     let read = |segment: &ListedBackupFile<_>| read_segment(&source.target, timeline, *segment, &source.identities);
     let mut contents = stream::iter(&plan.segments).map(read).buffered(PREFETCH_SEGMENTS);
@@ -117,6 +117,7 @@ pub(crate) async fn replay(
                         .is_gt();
                     is_past |= is_later;
                     let is_included = match changes.revision {
+                        _ if changes.auth_changes > full.auth_changes => false,
                         0 => !is_past,
                         _ if !Safeguard::ChangeRevisions.is_enabled() => !is_past,
                         at => at < plan.summary.revision || at == plan.summary.revision && !is_later,
@@ -143,9 +144,9 @@ async fn replay_full(
     plan: &RestorePlan,
     progress: &dyn Fn(u64),
     visit: &mut impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
-) -> Result<()> {
+) -> Result<FullBackupMetadata> {
     let path = plan.full.name.path(&plan.summary.timeline);
-    let (mut reader, IgnoredAny) = BackupFileReader::open(&source.target, &path, plan.full.size).await?;
+    let (mut reader, metadata) = BackupFileReader::open(&source.target, &path, plan.full.size).await?;
     let mut last = None;
     while let Some(block) = reader.next_block(&source.identities).await? {
         progress(plan.full.size - reader.remaining());
@@ -165,7 +166,7 @@ async fn replay_full(
             }
         }
     }
-    Ok(())
+    Ok(metadata)
 }
 
 fn replay_revision(

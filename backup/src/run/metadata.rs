@@ -189,20 +189,19 @@ impl MetadataTracker {
             return;
         }
         let earlier = std::mem::replace(&mut self.listed, listed);
-        let both = earlier.as_ref().zip(self.listed.as_ref());
-        if !is_prompt || !both.is_some_and(|(old, new)| passwords::are_unchanged(old, new)) {
-            journal.count_auth_change();
-        }
-        if let Some(listed) = &self.listed {
-            let mut changes = MetadataChanges {
-                revision: poll.status.revision,
-                has_all_accounts: earlier.is_none(),
-                rows: listed.changes_since(&earlier.unwrap_or_default()),
-                lacks_passwords: true,
-                ..Default::default()
-            };
-            changes.rows.extend(poll.auth.rows());
-            journal.append_metadata(changes, Instant::now());
+        match earlier.as_ref().zip(self.listed.as_ref()) {
+            Some((old, new)) if is_prompt && passwords::are_unchanged(old, new) => {
+                let mut changes = MetadataChanges {
+                    revision: poll.status.revision,
+                    rows: new.changes_since(old),
+                    lacks_passwords: true,
+                    auth_changes: journal.position().auth_changes,
+                    ..Default::default()
+                };
+                changes.rows.extend(poll.auth.rows());
+                journal.append_metadata(changes, Instant::now());
+            }
+            _ => journal.count_auth_change(),
         }
         journal.set_accounts(poll.auth, None);
     }

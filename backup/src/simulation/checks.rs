@@ -128,12 +128,9 @@ impl Inspection {
                 Ok(())
             };
             replay(&source, plan, &|_| {}, visit).await?;
-            // A user whose password etcd has withheld is there only with `StaleUsers::Warn`.
             let users = rows.rows().filter(|row| row.bucket == names::AUTH_USERS);
-            let password = |value| User::decode(value).unwrap().password.first().copied();
-            let users: Users = users
-                .filter_map(|row| Some((row.key[0], password(row.value)?)))
-                .collect();
+            let password = |value| User::decode(value).unwrap().password[0];
+            let users = Users::from_iter(users.map(|row| (row.key[0], password(row.value))));
             Ok((keys.into(), users))
         };
         let (outcome, (keys, users)) = source.with_plan(point, read).await?;

@@ -33,7 +33,8 @@ fn withheld_password_stops_the_age_and_no_deleted_user_returns_unasked() {
         let warning = assert_succeeds(backup.run(command, &[])).error;
         assert!(warning.contains("restored whole is revision 2 at"), "{warning}");
     }
-    assert_succeeds(backup.restore(&["--to-revision=2"]));
+    let whole = backup.serve(Program::Ringd, &["--to-revision=2"]);
+    assert_eq!(control(&whole, "user list"), "ann\n");
     let warning = assert_succeeds(backup.restore(&["--allow-stale-users"])).error;
     assert!(warning.contains("later changes to them are missing"), "{warning}");
 
