@@ -17,6 +17,8 @@ use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
+type NameCheck = fn(&[u8], &str) -> bool;
+
 /// How the client verifies servers, and how it identifies itself. See [`crate::ClientBuilder::tls`].
 ///
 /// ```
@@ -32,6 +34,7 @@ pub struct TlsOptions {
     read_file: Option<ReadFile>,
     server_name: Option<String>,
     skips_verification: bool,
+    name_check: Option<NameCheck>,
     prebuilt: Option<Arc<ClientConfig>>,
 }
 
@@ -84,6 +87,13 @@ impl TlsOptions {
     /// Checks the servers' certificates against this name instead of each endpoint's host.
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
+        self
+    }
+
+    /// Accepts a server's certificate that is itself listed as a CA, but lacks the server's name, if this function
+    /// returns true for its DER form and that name. It can look at the common name, for example, as curl does.
+    pub fn check_listed_names_with(mut self, check: fn(&[u8], &str) -> bool) -> Self {
+        self.name_check = Some(check);
         self
     }
 
@@ -164,7 +174,11 @@ impl TlsOptions {
         let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
             .build()
             .map_err(invalid("the system has no usable CA certificates; configure a CA"))?;
-        Ok(TrustedRoots { chains, listed })
+        Ok(TrustedRoots {
+            chains,
+            listed,
+            name_check: self.name_check,
+        })
     }
 }
 
@@ -325,6 +339,7 @@ struct TrustedRoots {
     chains: Arc<WebPkiServerVerifier>,
     /// The certificates that the user listed as CAs.
     listed: Vec<CertificateDer<'static>>,
+    name_check: Option<NameCheck>,
 }
 
 #[derive(Debug)]
@@ -347,18 +362,25 @@ impl ServerCertVerifier for TlsServerVerifier {
         let Some(trust) = &self.trust else {
             return Ok(ServerCertVerified::assertion());
         };
-        match trust.chains.verify_server_cert(leaf, intermediates, name, ocsp, now) {
+        let is_listed = || trust.listed.iter().any(|listed| listed == leaf);
+        let verified = match trust.chains.verify_server_cert(leaf, intermediates, name, ocsp, now) {
             // `openssl req -x509` marks a self-signed certificate as a CA. Go accepts it from a server if it is
             // itself trusted, and webpki does not. webpki reports this only after it has checked the validity period.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(error)))
-                if matches!(error.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
-                    && trust.listed.iter().any(|listed| listed == leaf) =>
+                if matches!(error.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) && is_listed() =>
             {
-                verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-                Ok(ServerCertVerified::assertion())
+                verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
             }
-            result => result,
+            result => result.map(drop),
+        };
+        match verified {
+            // The name is checked last.
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if is_listed() && trust.name_check.is_some_and(|check| check(leaf, &name.to_str())) => {}
+            result => result?,
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -44,12 +44,22 @@ impl Trust {
                 .with_root_certificates(RootCertStore::empty())
                 .with_no_client_auth()
         } else {
-            let options = TlsOptions::new().ca_pem(text);
+            let options = TlsOptions::new().ca_pem(text).check_listed_names_with(has_common_name);
             options.insecure_skip_verify(skips_verification).rustls_config()?
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }
+}
+
+/// A plain `openssl req -x509` names the server only in the common name.
+fn has_common_name(der: &[u8], name: &str) -> bool {
+    x509_parser::parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
+        let common_name = certificate.subject().iter_common_name().last();
+        let common_name = common_name.and_then(|found| found.as_str().ok());
+        matches!(certificate.subject_alternative_name(), Ok(None))
+            && common_name.is_some_and(|found| found.eq_ignore_ascii_case(name))
+    })
 }
 
 fn read_bundle(variables: &Variables, name: &str) -> Result<Option<Vec<Vec<u8>>>> {

@@ -23,10 +23,9 @@ fn openssl(directory: &Path, line: &str) -> String {
 }
 
 /// Writes `private.key` and `public.crt`, which is marked as a CA, and returns the path of the certificate.
-fn self_signed(directory: &Path) -> String {
-    let line = "req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj /CN=bucket \
-                -addext subjectAltName=IP:127.0.0.1";
-    openssl(directory, line);
+fn self_signed(directory: &Path, names: &str) -> String {
+    let line = format!("req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj {names}");
+    openssl(directory, &line);
     directory.join("public.crt").display().to_string()
 }
 
@@ -69,7 +68,7 @@ fn backup_to_s3_with_object_lock_and_a_private_ca_works_and_errors_name_their_ca
 fn back_up_to_minio(program: PathBuf) {
     let mut backup = BackupFixture::new();
     let directory = tempfile::tempdir().unwrap();
-    let certificate = self_signed(directory.path());
+    let certificate = self_signed(directory.path(), "/CN=127.0.0.1");
     backup.url = "s3://locked/cluster".to_string();
     backup.environment = vec![
         ("AWS_ACCESS_KEY_ID", "test-key".to_string()),
@@ -134,7 +133,7 @@ fn backup_to_azure_works_with_a_sas_of_the_container_and_with_the_account_key() 
     confined::in_network_namespace(|| {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
-        let certificate = self_signed(directory);
+        let certificate = self_signed(directory, "/CN=bucket -addext subjectAltName=IP:127.0.0.1");
         let key = BASE64_STANDARD.encode(AZURE_KEY);
         let mut command = bound_to_this_thread("node".into());
         command.arg(tool("azurite/node_modules/azurite/dist/src/blob/main.js"));
