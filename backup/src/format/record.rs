@@ -64,6 +64,16 @@ pub struct BucketRow {
     pub value: Bytes,
 }
 
+impl BucketRow {
+    pub(crate) fn new(bucket: &'static [u8], key: impl Into<Bytes>, value: impl Into<Bytes>) -> BucketRow {
+        BucketRow {
+            bucket: bucket.into(),
+            key: key.into(),
+            value: value.into(),
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RevisionRecord {
     #[prost(int64, tag = "1")]

@@ -21,31 +21,21 @@ pub(crate) struct RowDigests {
     pub quotas: String,
 }
 
-impl BucketRow {
-    pub(crate) fn new(bucket: &'static [u8], key: impl Into<Bytes>, value: impl Into<Bytes>) -> BucketRow {
-        BucketRow {
-            bucket: bucket.into(),
-            key: key.into(),
-            value: value.into(),
-        }
-    }
-
-    pub(crate) fn is_metadata(&self) -> bool {
-        is_account(&self.bucket) || self.bucket == names::CLUSTER && self.key == names::QUOTAS
-    }
+/// Whether a row is one of those that [`MetadataRows`] holds.
+pub(crate) fn is_metadata(row: &BucketRow) -> bool {
+    is_account(&row.bucket) || row.bucket == names::CLUSTER && row.key == names::QUOTAS
 }
 
-impl BackedUpAuthStatus {
-    pub(crate) fn rows(self) -> [BucketRow; 2] {
-        [
-            BucketRow::new(names::AUTH, names::AUTH_ENABLED, vec![u8::from(self.auth_enabled)]),
-            BucketRow::new(
-                names::AUTH,
-                names::AUTH_REVISION,
-                self.auth_revision.to_be_bytes().to_vec(),
-            ),
-        ]
-    }
+/// The rows that hold an auth status.
+pub(crate) fn auth_rows(auth: BackedUpAuthStatus) -> [BucketRow; 2] {
+    [
+        BucketRow::new(names::AUTH, names::AUTH_ENABLED, vec![u8::from(auth.auth_enabled)]),
+        BucketRow::new(
+            names::AUTH,
+            names::AUTH_REVISION,
+            auth.auth_revision.to_be_bytes().to_vec(),
+        ),
+    ]
 }
 
 fn is_account(bucket: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use super::leases::LeaseTable;
 use super::plan::RestorePlan;
 use super::replay::{KeyVersion, ReplayedBackupItem, replay};
 use crate::format::record::{BucketRow, Lease};
-use crate::format::rows::MetadataRows;
+use crate::format::rows::{MetadataRows, is_metadata};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
 use aws_lc_rs::digest::{Context, SHA256};
@@ -123,7 +123,7 @@ impl ContentsScan {
     fn visit(&mut self, item: ReplayedBackupItem<'_>) {
         item.update_rows(&mut self.metadata);
         match item {
-            ReplayedBackupItem::Row(row) if row.is_metadata() => {}
+            ReplayedBackupItem::Row(row) if is_metadata(row) => {}
             ReplayedBackupItem::Row(row) => self.row(row),
             ReplayedBackupItem::Metadata(changes) => self.leases.apply(changes),
             ReplayedBackupItem::LaterMetadata(changes) => self.leases.learn_ttls(changes),

@@ -8,7 +8,7 @@ use crate::catalog::ListedBackupFile;
 use crate::format::FullBackupMetadata;
 use crate::format::object::BackupFileReader;
 use crate::format::record::{BackupRecord, BucketRow, MetadataChanges, RevisionRecord};
-use crate::format::rows::MetadataRows;
+use crate::format::rows::{MetadataRows, is_metadata};
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::safeguard::Safeguard;
 use crate::{Error, Result, Timestamp};
@@ -45,7 +45,7 @@ impl ReplayedBackupItem<'_> {
     /// Brings the users, roles and quotas up to this item.
     pub(crate) fn update_rows(&self, rows: &mut MetadataRows) {
         match self {
-            ReplayedBackupItem::Row(row) if row.is_metadata() => rows.set(row),
+            ReplayedBackupItem::Row(row) if is_metadata(row) => rows.set(row),
             ReplayedBackupItem::Metadata(changes) if !changes.rows.is_empty() => rows.apply(changes),
             _ => {}
         }

@@ -8,7 +8,7 @@ use super::journal::{Journal, Poll};
 use super::leases::{self, RecordedLeases};
 use super::passwords;
 use crate::format::record::{BucketRow, MetadataChanges};
-use crate::format::rows::MetadataRows;
+use crate::format::rows::{MetadataRows, auth_rows};
 use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::POLL_INTERVAL;
 use crate::safeguard::Safeguard;
@@ -198,7 +198,7 @@ impl MetadataTracker {
                     auth_changes: journal.position().auth_changes,
                     ..Default::default()
                 };
-                changes.rows.extend(poll.auth.rows());
+                changes.rows.extend(auth_rows(poll.auth));
                 journal.append_metadata(changes, Instant::now());
             }
             _ => journal.count_auth_change(),
@@ -210,7 +210,7 @@ impl MetadataTracker {
 /// Reads the users and roles that etcd has with the status `auth`.
 async fn list(member: &dyn Member, auth: BackedUpAuthStatus) -> Option<MetadataRows> {
     if !auth.has_had_users() {
-        return Some(MetadataRows::from_iter(auth.rows()));
+        return Some(MetadataRows::from_iter(auth_rows(auth)));
     }
     let read = async {
         let rows = member.accounts().await?;
@@ -219,5 +219,5 @@ async fn list(member: &dyn Member, auth: BackedUpAuthStatus) -> Option<MetadataR
     };
     let read = timeout(LISTING_TIMEOUT, read).await.ok()?;
     let rows = read.inspect_err(|error| debug!(%error, "failed to read the users and roles"));
-    Some(rows.ok()??.into_iter().chain(auth.rows()).collect())
+    Some(rows.ok()??.into_iter().chain(auth_rows(auth)).collect())
 }

@@ -89,7 +89,7 @@ mod tests {
             };
             BucketRow::new(names::AUTH_ROLES, key, role.encode_to_vec())
         };
-        words.map(row).chain(status.rows()).collect()
+        words.map(row).chain(crate::format::rows::auth_rows(status)).collect()
     }
 
     #[test]

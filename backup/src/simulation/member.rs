@@ -238,7 +238,7 @@ fn status_rows(auth_revision: u64) -> [BucketRow; 2] {
         auth_revision,
         auth_enabled: false,
     };
-    status.rows()
+    crate::format::rows::auth_rows(status)
 }
 
 fn account_rows(history: &History) -> impl Iterator<Item = BucketRow> {

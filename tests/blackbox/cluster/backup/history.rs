@@ -79,7 +79,13 @@ fn leases(server: &Server) -> Vec<(i64, i64)> {
 
 #[test]
 fn leases_are_restored_as_they_were_at_the_moment() {
-    let server = Server::subject(&[]);
+    [Program::Ringd, Program::Reference]
+        .into_iter()
+        .for_each(restore_leases_of);
+}
+
+fn restore_leases_of(program: Program) {
+    let server = Server::start(program, &[]);
     grant(&server, 1, 1001);
     grant(&server, 2, 1002);
     let mut backup = BackupFixture::of(&server, &[]);
@@ -104,14 +110,12 @@ fn leases_are_restored_as_they_were_at_the_moment() {
     assert_eq!(contents(&restored), [""; 0]);
     assert_eq!(leases(&backup.serve(Program::Ringd, &[])), [(4, 1004)]);
     let warned = assert_succeeds(backup.restore(&["--to-revision", &unrecorded.to_string()]));
-    assert!(
-        warned.error.contains("the TTL of 1 leases was not recorded"),
-        "{warned:?}"
-    );
+    let is_guessed = warned.error.contains("the TTL of 1 leases was not recorded");
+    assert_eq!(is_guessed, program == Program::Reference, "{warned:?}");
 }
 
 #[test]
-fn change_of_users_causes_a_full_backup() {
+fn change_of_users_is_restored_only_from_its_time_on() {
     let mut server = Server::subject(&["--bcrypt-cost=4"]);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         control(&server, line);
@@ -128,7 +132,7 @@ fn change_of_users_causes_a_full_backup() {
     backup.wait_for_revision(1);
     let before = backup.wait_for_now();
     control(&server, "user add ann:secret --user=root:secret --dial-timeout=60s");
-    backup.wait_for_metric("full_backups_total", 2.0);
+    backup.wait_for_now();
 
     let list = "user list --user=root:secret --dial-timeout=60s";
     assert_eq!(control(&backup.serve(Program::Ringd, &[]), list), "ann\nroot\n");

@@ -4,16 +4,22 @@
 //! the backup: `early` was written by commit 0d3650a, and has no digests; in `periods`, the clock was a day ahead at
 //! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
 //! `digests` has that same history, from commit 54ea0ee1, and a file of its `snapshot save`.
-//! `dfadc4b7` and `340c4f4c` are from those commits, and end in the same state.
+//! `dfadc4b7` and `340c4f4c` are from those commits, and end in the same state. `backup-v2` has users, a quota and a
+//! lease that only its segments hold.
 
 use super::harness::*;
+use ringd_client::proto::LeaseTimeToLiveRequest;
 use std::fs;
 use std::process::Command;
 use support::server::{Program, Server};
 
 fn copy_of(sample: &str) -> BackupFixture {
+    copy_of_folder(&format!("backup-v1-{sample}"))
+}
+
+fn copy_of_folder(folder: &str) -> BackupFixture {
     let backup = BackupFixture::new();
-    let path = format!("{}/fixtures/backup-v1-{sample}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/fixtures/{folder}", env!("CARGO_MANIFEST_DIR"));
     assert_succeeds(output(Command::new("cp").args(["-r", &path, &backup.url])));
     assert_succeeds(backup.run("verify", &[]));
     backup
@@ -42,6 +48,23 @@ fn samples_restore_and_are_continued() {
         assert_eq!(continue_with(&mut backup, &server), [(2, 7)], "{sample}");
         assert_same_history(&server, &backup.serve(Program::Ringd, &[]), 7);
     }
+}
+
+#[test]
+fn sample_of_format_2_restores_its_metadata_and_is_continued() {
+    let mut backup = copy_of_folder("backup-v2");
+    let earlier = backup.serve(Program::Reference, &["--to-revision=3"]);
+    assert_eq!(control(&earlier, "user list"), "ann\nbob\n");
+    let server = backup.serve(Program::Ringd, &[]);
+    assert_eq!(contents(&server), ["a=4", "leased=3"]);
+    assert_eq!(control(&server, "user list"), "ann\n");
+    assert!(control(&server, "quota list").contains("/t/"));
+    let id = listing(&server, 0)[1].lease;
+    assert_eq!(
+        call(&server, LeaseTimeToLiveRequest { id, keys: false }).granted_ttl,
+        700
+    );
+    assert_eq!(continue_with(&mut backup, &server), [(2, 6)]);
 }
 
 /// The current version is exempt, because the other tests restore what it writes.
