@@ -15,6 +15,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
+use ringd_state_machine::state::members::{Member, RecordedSupport};
 use ringd_storage::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
 use ringd_wire_format::bounded;
 use std::collections::{BTreeMap, HashMap};
@@ -92,6 +93,8 @@ struct ContentsScan {
     buckets: Buckets,
     leases: LeaseTable,
     metadata: MetadataRows,
+    /// Whether the quotas are those of a segment, and not of the full backup.
+    has_later_quotas: bool,
     /// Each key's newest version at or below the compact revision.
     newest: HashMap<Box<[u8]>, KeptVersion>,
     /// The versions above that revision, which the file has after the users, and so can be measured only at the end:
@@ -115,6 +118,7 @@ impl ContentsScan {
             buckets: names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into(),
             leases: LeaseTable::default(),
             metadata: MetadataRows::default(),
+            has_later_quotas: false,
             newest: HashMap::new(),
             later: Vec::new(),
         }
@@ -125,7 +129,10 @@ impl ContentsScan {
         match item {
             ReplayedBackupItem::Row(row) if is_metadata(row) => {}
             ReplayedBackupItem::Row(row) => self.row(row),
-            ReplayedBackupItem::Metadata(changes) => self.leases.apply(changes),
+            ReplayedBackupItem::Metadata(changes) => {
+                self.has_later_quotas |= changes.rows.iter().any(|row| row.bucket == names::CLUSTER);
+                self.leases.apply(changes);
+            }
             ReplayedBackupItem::LaterMetadata(changes) => self.leases.learn_ttls(changes),
             ReplayedBackupItem::Version(version) => self.version(&version),
         }
@@ -171,7 +178,26 @@ impl ContentsScan {
         Ok(())
     }
 
+    /// ringd enforces the quotas of a file only if the members' records mark them as in force.
+    fn mark_quotas(&mut self) {
+        let has_quotas = self.metadata.get(names::CLUSTER, names::QUOTAS).is_some();
+        let records = self
+            .buckets
+            .get_mut(names::MEMBERS)
+            .into_iter()
+            .flat_map(BTreeMap::values_mut);
+        for record in records {
+            if let Ok(mut member) = serde_json::from_slice::<Member>(record) {
+                member.quotas = has_quotas.then_some(member.quotas.unwrap_or(RecordedSupport::Unknown));
+                *record = serde_json::to_vec(&member).expect("a member is plain data");
+            }
+        }
+    }
+
     fn finish(mut self) -> Result<DatabaseContents, WriteError> {
+        if self.has_later_quotas {
+            self.mark_quotas();
+        }
         for row in std::mem::take(&mut self.metadata).rows() {
             self.insert(&row.bucket, &row.key, row.value.to_vec());
         }

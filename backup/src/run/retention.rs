@@ -27,14 +27,7 @@ pub(super) async fn apply(
     mut timelines: Vec<BackupTimeline>,
     restorable: Option<&str>,
 ) -> Result<()> {
-    let superseded = remove_superseded(context, &timelines).await;
-    superseded.or_else(|error| {
-        if matches!(error, Error::Undeletable { .. }) {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })?;
+    remove_superseded(context, &timelines).await?;
     let is_locked = context.locked_until.get() > Some(Instant::now());
     let Some(retention) = context.options.retention.filter(|_| !is_locked) else {
         return Ok(());
@@ -78,13 +71,20 @@ pub(super) async fn apply(
 
 /// Removes the heads and claims that newer ones have superseded.
 async fn remove_superseded(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
-    for timeline in timelines.iter().filter(|timeline| timeline.head.is_some()) {
-        let older = timeline.heads.split_last().map_or(&[][..], |(_, older)| older);
-        delete(context, older.iter().map(|head| head.path(&timeline.id))).await?;
-    }
     let claims = claim::list(&context.target).await?;
     let lower = claims.iter().filter(|claim| Some(**claim) < context.claim.name());
-    delete(context, lower.map(|claim| claim.path())).await
+    let mut groups = vec![Vec::from_iter(lower.map(|claim| claim.path()))];
+    for timeline in timelines.iter().filter(|timeline| timeline.head.is_some()) {
+        let older = timeline.heads.split_last().map_or(&[][..], |(_, older)| older);
+        groups.push(older.iter().map(|head| head.path(&timeline.id)).collect());
+    }
+    for paths in groups {
+        match delete(context, paths).await {
+            Err(Error::Undeletable { .. }) => {}
+            result => result?,
+        }
+    }
+    Ok(())
 }
 
 /// Deletes objects in order, up to the first failure.

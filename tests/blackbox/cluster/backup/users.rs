@@ -176,6 +176,22 @@ fn restore_has_the_quotas_and_leases_of_its_moment() {
     assert_eq!(backup.objects("full").len(), 1);
 }
 
+#[test]
+fn first_quota_after_the_full_backup_is_enforced_by_a_restored_cluster() {
+    let server = Server::subject(&[]);
+    let backup = BackupFixture::of(&server, &[]);
+    control(&server, "quota set /q/ --keys 1");
+    backup.wait_for_revision(put(&server, "/q/1", ""));
+    let restored = backup.serve(Program::Ringd, &[]);
+    assert_fails(
+        output(&mut ringctl(&["put", "/q/2", "x", "--endpoints", &restored.address()])),
+        &["quota"],
+    );
+    control(&server, "quota delete /q/");
+    backup.wait_for_now();
+    control(&backup.serve(Program::Ringd, &[]), "put /q/2 x");
+}
+
 /// The calls of a method that a server has handled since it started.
 fn calls(server: &Server, method: &str) -> f64 {
     let metrics = server.http_body("/metrics").unwrap();
