@@ -53,12 +53,13 @@ fn samples_restore_and_are_continued() {
 #[test]
 fn sample_of_format_2_restores_its_metadata_and_is_continued() {
     let mut backup = copy_of_folder("backup-v2");
-    let earlier = backup.serve(Program::Reference, &["--to-revision=3"]);
+    let earlier = backup.serve(Program::Ringd, &["--to-revision=3"]);
+    assert!(control(&earlier, "quota list").contains("/t/"));
     assert_eq!(control(&earlier, "user list"), "ann\nbob\n");
     let server = backup.serve(Program::Ringd, &[]);
     assert_eq!(contents(&server), ["a=4", "leased=3"]);
     assert_eq!(control(&server, "user list"), "ann\n");
-    assert!(control(&server, "quota list").contains("/t/"));
+    assert!(!control(&server, "quota list").contains("/t/"));
     let id = listing(&server, 0)[1].lease;
     assert_eq!(
         call(&server, LeaseTimeToLiveRequest { id, keys: false }).granted_ttl,
