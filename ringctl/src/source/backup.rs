@@ -91,7 +91,8 @@ impl RestorePointFlags {
             ("platform-credentials", self.target.platform_credentials),
             ("s3-platform-credentials", self.target.s3_platform_credentials),
         ];
-        let switches = (switches.into_iter()).filter_map(|(name, is_set)| is_set.then(|| (name, "true".into())));
+        let switches = switches.into_iter().filter(|(_, is_set)| *is_set);
+        let switches = switches.map(|(name, _)| (name, "true".into()));
         identities.chain(timeline).chain(endpoint).chain(switches).collect()
     }
 
