@@ -9,7 +9,7 @@ import json
 import re
 import subprocess
 from collections.abc import Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -88,7 +88,7 @@ def sbom(
     for component in components:
         component["bom-ref"] = component.get("purl", component["name"])
     metadata = {
-        "timestamp": datetime.fromtimestamp(time, timezone.utc).isoformat(),
+        "timestamp": datetime.fromtimestamp(time, UTC).isoformat(),
         "component": {"type": "application", "name": f"ringd-linux-{architecture}", "version": version},
     }
     document = {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1}

@@ -15,14 +15,14 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     env:
       RINGD_CACHE: /var/cache/ringd
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: /var/cache/ringd
           key: cargo-deny-${{ hashFiles('scripts/setup-tests') }}

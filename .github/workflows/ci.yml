@@ -18,11 +18,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: rust:1.95-slim-bookworm
+      image: rust:1.100-slim-bookworm
       # The runner's own user, who owns the workspace.
       options: --init --user 1001
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: scripts/test
@@ -34,19 +34,19 @@ jobs:
     # The tests need root, to mount file systems and create namespaces. In a container every step runs as root, so the
     # checkout, the toolchains and the caches all have the same owner.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The container's cgroup has processes and so delegates no controller; the tests and runc use its parent. Loop
       # devices that are created later appear only in the host's /dev.
       options: --privileged --init --cgroupns=host --volume /dev:/dev
     env:
       RINGD_CACHE: /var/cache/ringd
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/test-tools
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: /var/cache/ringd
           key: ringd-${{ hashFiles('**/Cargo.lock', '**/*.sum', '**/requirements.txt', '**/package-lock.json', 'scripts/setup-tests') }}
@@ -54,7 +54,7 @@ jobs:
       - run: .ci/run
       - name: Upload the logs of a failed run
         if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs
           path: |

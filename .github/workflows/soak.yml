@@ -19,11 +19,11 @@ jobs:
   build:
     runs-on: ubuntu-26.04
     timeout-minutes: 60
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - id: list
@@ -32,7 +32,7 @@ jobs:
           parts="$(scripts/soak --list | grep -vx kubelet | sed 's/.*/"&"/' | paste -sd,)"
           echo "parts=[$parts]" >>"$GITHUB_OUTPUT"
       - run: cargo build --release --locked --package ringd --package ringctl
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: programs
           path: |
@@ -52,24 +52,24 @@ jobs:
     # ci.yml explains the runner and the container.
     runs-on: ubuntu-26.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --volume /dev:/dev
     env:
       RINGD_CACHE: /var/cache/ringd
       RINGD_BINARY: target/programs/ringd
       RINGCTL_BINARY: target/programs/ringctl
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/test-tools
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: /var/cache/ringd
           key: ringd-
           restore-keys: ringd-
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: programs
           path: target/programs
@@ -86,7 +86,7 @@ jobs:
           ! grep -aE "SKIPPED, |(^|\.\.\. )skipped [\"']|^--- SKIP: " target/soak.log
       - name: Upload the logs of a failed run
         if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ matrix.part }}
           path: |

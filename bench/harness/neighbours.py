@@ -73,14 +73,14 @@ class Store:
                 total += member.memory()[figure]
         return total
 
-    def flow(self, prefix: str, calls: str, *flags: object) -> AbstractContextManager["subprocess.Popen[str]"]:
+    def flow(self, prefix: str, calls: str, *flags: object) -> AbstractContextManager[subprocess.Popen[str]]:
         """Starts a generator. One for the widgets runs only while no other process wants its core."""
         command: list[object] = ["chrt", "--idle", "0"] if prefix == WIDGETS else []
         command += [self.entry.loader, "flow", "--address", self.entry.address, "--prefix", prefix]
         command += ["--keys", self.keys(prefix), "--calls", calls, *flags]
         return running(*command, cores=self.entry.load_core, stderr=subprocess.PIPE)
 
-    def report(self, process: "subprocess.Popen[str]", seconds: float) -> Json:
+    def report(self, process: subprocess.Popen[str], seconds: float) -> Json:
         """Waits for a generator that should take `seconds`, and meanwhile protects the machine's memory."""
         deadline, bytes_max = time.monotonic() + seconds + OVERRUN_SECONDS_MAX, MEMORY_SHARE_MAX * memory_bytes()[0]
         while process.poll() is None:

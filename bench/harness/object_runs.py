@@ -18,7 +18,7 @@ from .figures import Json
 from .machine import Failure, temporary_directory
 from .runner import Runner
 from .server import CORES, RESTART_SECONDS, Server, settle
-from .workloads import Subject, Workload
+from .workloads import Workload
 
 PODS = b"/registry/pods/"
 # Until ringd has given back the disk space that it preallocates under load.
@@ -30,7 +30,7 @@ READ_SECONDS_MAX, OVERRUN_SECONDS_MAX = 120, 900
 
 
 @dataclass(frozen=True)
-class Pods(Workload[Subject]):
+class Pods[Subject](Workload[Subject]):
     flags: tuple[object, ...] = ()
     keys: int = 30_000
     value_bytes: int = 10_000

@@ -9,12 +9,11 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
+from typing import Self
 
 from .machine import Failure
 
 PATIENCE_SECONDS, STOP_SECONDS = 180, 60
-Result = TypeVar("Result")
 
 
 def pinned(command: Sequence[object], cores: str | None) -> list[str]:
@@ -29,7 +28,7 @@ def output_of(*command: object, cores: str | None = None, timeout: float | None 
 
 
 @contextmanager
-def running(*command: object, cores: str | None = None, stderr: int | None = None) -> Iterator["subprocess.Popen[str]"]:
+def running(*command: object, cores: str | None = None, stderr: int | None = None) -> Iterator[subprocess.Popen[str]]:
     """A helper process with pipes for its input and output, which is killed at the end."""
     pipe = subprocess.PIPE
     with subprocess.Popen(pinned(command, cores), stdin=pipe, stdout=pipe, stderr=stderr, text=True) as process:
@@ -60,7 +59,7 @@ class Process:
             self.process.kill()
             self.process.wait()
 
-    def __enter__(self: "AnyProcess") -> "AnyProcess":
+    def __enter__(self) -> Self:
         self.start()
         return self
 
@@ -88,10 +87,7 @@ class Process:
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
 
-AnyProcess = TypeVar("AnyProcess", bound=Process)
-
-
-def until(
+def until[Result](
     what: str,
     condition: Callable[[], Result | None],
     *needed: Process,

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from .figures import Json, digits, values
 from .machine import Failure, say
@@ -24,8 +24,6 @@ CONNECTIONS, STREAMS = 3, 64
 
 NO_PROBES = Option("--no-probes", False, "keeps the usual requests in flight, instead of each server's best")
 STEAL_RETRIES = Option("--steal-retries", 2, "of a round with over 2 % steal time", type=at_least(0))
-
-AnyPods = TypeVar("AnyPods", bound=Pods[Any])
 
 
 def stolen_seconds_by_cpu() -> list[float]:
@@ -79,7 +77,7 @@ def steal_note(runs: dict[str, list[Json]]) -> str:
     return f"rounds that stayed above {100 * STEAL_MAX:g} % steal time: {', '.join(parts)}" if parts else ""
 
 
-def with_streams(workload: AnyPods, streams: int) -> AnyPods:
+def with_streams[AnyPods: Pods[Any]](workload: AnyPods, streams: int) -> AnyPods:
     return replace(workload, flags=(*workload.flags, "--streams", streams))
 
 

@@ -78,7 +78,7 @@ class Runner:
     shared: Json = field(default_factory=dict)
 
     @staticmethod
-    def open(arguments: Namespace, servers: Mapping[str, Path | None], settings: Settings | None = None) -> "Runner":
+    def open(arguments: Namespace, servers: Mapping[str, Path | None], settings: Settings | None = None) -> Runner:
         """Builds ringd for the server without a path, and enters the network namespace, where nothing is fetched."""
         paths = {name: require(path or built(arguments, "ringd")) for name, path in servers.items()}
         loader = require(arguments.loader or built(arguments, "ringd-bench"))
@@ -105,7 +105,7 @@ class Runner:
         self.programs |= {name: (etcd,), OURS_ON_EPOLL: (*self.programs[OURS], "--io-driver=epoll")}
 
     @contextmanager
-    def scope(self) -> Iterator["Runner"]:
+    def scope(self) -> Iterator[Runner]:
         """A runner for the same results, whose files and `shared` objects last until the end of the block."""
         with temporary_directory(self.work) as work:
             yield replace(self, work=work, shared={})

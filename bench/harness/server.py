@@ -108,7 +108,7 @@ class Server(Process):
         return dict(json.loads(run.stdout))
 
     @contextmanager
-    def writing(self, load: Callable[[], Json], setup_writes: int = 0) -> Iterator["Future[Json]"]:
+    def writing(self, load: Callable[[], Json], setup_writes: int = 0) -> Iterator[Future[Json]]:
         """Runs a load in the background. Enters once it has made more than the writes of its setup."""
         revision = gateway.revision(self.address) + setup_writes
         with ThreadPoolExecutor(1) as pool:
@@ -123,7 +123,7 @@ class Server(Process):
         others = allocated_bytes(self.data, lambda path: path.parent.name != "wal")
         return {"wal_bytes": log, "store_bytes": others, "file_bytes": log + others}
 
-    def copy(self, directory: Path) -> "Server":
+    def copy(self, directory: Path) -> Server:
         """Another server, not yet started, on what a kill -9 would leave now. This one stands still meanwhile."""
         self.process.send_signal(signal.SIGSTOP)
         try:

@@ -5,14 +5,12 @@ import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from . import figures
 from .figures import OURS, Figure, Json, Table
 from .machine import Failure, NotAvailable, say
 from .runner import Runner
-
-Subject = TypeVar("Subject")
 
 # The size of small values, and the load generator's flags for 512 calls in flight and for one.
 VALUE_BYTES = 256
@@ -21,7 +19,7 @@ SHALLOW = ("--connections", 1, "--streams", 1)
 
 
 @dataclass(frozen=True)
-class Workload(abc.ABC, Generic[Subject]):
+class Workload[Subject](abc.ABC):
     name: str
     title: str
     shown: tuple[Figure, ...]

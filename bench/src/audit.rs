@@ -6,7 +6,7 @@
 use crate::client::Event;
 use crate::resource::{APISERVERS, KubeResourceKind};
 use rustc_hash::FxHashMap;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
@@ -58,7 +58,7 @@ struct UndeliveredRevision {
     change: KeyChangeSummary,
     /// `None` until the write is acknowledged.
     write: Option<WriteTimes>,
-    arrivals: SmallVec<[Option<Nanos>; APISERVERS]>,
+    arrivals: SmallVec<Option<Nanos>, APISERVERS>,
     /// The number of watches that have yet to deliver the revision.
     missing: usize,
 }
@@ -175,7 +175,7 @@ impl WatchDeliveryVerifier {
         let pending = self.pending.entry(revision).or_insert_with(|| UndeliveredRevision {
             change,
             write: None,
-            arrivals: smallvec![None; positions.len()],
+            arrivals: std::iter::repeat_n(None, positions.len()).collect(),
             missing: positions.iter().filter(|watch| !watch.was_listed(revision)).count(),
         });
         let mut expected = pending.change;

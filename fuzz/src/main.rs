@@ -6,7 +6,7 @@ mod entries;
 
 use entries::{CANARY, ENTRIES, Entry};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::LazyLock;
 
 static ENTRY: LazyLock<&Entry> = LazyLock::new(|| {

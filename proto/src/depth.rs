@@ -238,7 +238,7 @@ mod tests {
     use crate::plain::tests::random_encoding;
     use proptest::prelude::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Fields in any order and number, with one bit flipped in every other message.
     fn random_messages<M: HasSchema>() -> impl Iterator<Item = Bytes> {

@@ -193,7 +193,7 @@ pub(crate) mod tests {
     use prost::Message;
     use rand::rngs::StdRng;
     use rand::seq::IteratorRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use ringd_wire_format::varint::put_varint;
     use std::collections::BTreeSet;
     use std::fmt::Debug;

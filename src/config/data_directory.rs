@@ -76,7 +76,7 @@ fn refuse_line_ends(raw: &RawConfig, directories: &DirectoryConfig) -> Result<()
             PathBuf::from(path)
         };
         let by_name = PathBuf::from(format!("{}{end}.etcd", raw.get("name")));
-        let by_name = Some(by_name).filter(|_| raw.os_str("data-dir").is_empty());
+        let by_name = raw.os_str("data-dir").is_empty().then_some(by_name);
         let mut others = [with_end("data-dir")].into_iter().chain(by_name);
         let of_data = others.find(|other| is_member_directory(&other.join("member")));
         let of_wal = Some(with_end("wal-dir")).filter(|other| has_log(other));

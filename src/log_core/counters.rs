@@ -324,7 +324,7 @@ mod tests {
         let taken = TxnOutcome {
             revision: 2,
             succeeded: false,
-            operations: smallvec::smallvec![
+            operations: smallvec::SmallVec::from([
                 TxnOperationOutcome::Delete(DeleteOutcome {
                     revision: 2,
                     deleted: 7,
@@ -335,7 +335,7 @@ mod tests {
                     succeeded: true,
                     operations: [TxnOperationOutcome::Put(PUT)].into(),
                 })),
-            ],
+            ]),
         };
         request.compare.resize_with(3, Default::default);
         let entry = InternalRaftRequest {

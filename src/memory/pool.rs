@@ -171,7 +171,7 @@ impl Pool {
     pub fn try_take(&self, class: Class, bytes: usize) -> bool {
         let limit = self.limit(class);
         let grow = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit);
-        let result = self.0.used[class as usize].fetch_update(Relaxed, Relaxed, grow);
+        let result = self.0.used[class as usize].try_update(Relaxed, Relaxed, grow);
         let (Ok(before) | Err(before)) = result;
         self.0.wanted[class as usize].fetch_max(before.saturating_add(bytes), Relaxed);
         result.is_ok()

@@ -116,8 +116,8 @@ impl MergedLatencyHistogram {
     fn buckets(&self, is_exported: impl Fn(u64) -> bool) -> Buckets {
         let mut cumulative = Vec::new();
         let mut count = 0;
-        for bucket in 0..BOUNDED {
-            count += self.counts[bucket];
+        for (bucket, in_bucket) in self.counts[..BOUNDED].iter().enumerate() {
+            count += in_bucket;
             let units = bound_of(bucket);
             if is_exported(units) {
                 cumulative.push((units as f64 / (UNITS_PER_MS * 1000) as f64, count));

@@ -87,10 +87,10 @@ impl SocketWaits {
         let waits = self.waits.iter().map(|wait| (wait.descriptor(), wait.events()));
         let all = waits.chain(other.map(|descriptor| (descriptor, PollFlags::IN)));
         let all = all.map(|(descriptor, events)| PollFd::from_borrowed_fd(descriptor, events));
-        let mut polled: SmallVec<[_; INLINE_DESCRIPTORS]> = all.collect();
+        let mut polled: SmallVec<_, INLINE_DESCRIPTORS> = all.collect();
         poll(&mut polled, timeout);
         let are_ready = polled.into_iter().map(|polled| !polled.revents().is_empty());
-        let mut are_ready = SmallVec::<[_; INLINE_DESCRIPTORS]>::from_iter(are_ready).into_iter();
+        let mut are_ready = SmallVec::<_, INLINE_DESCRIPTORS>::from_iter(are_ready).into_iter();
         self.waits.retain(|_| are_ready.next() == Some(false));
         are_ready.next() == Some(true)
     }

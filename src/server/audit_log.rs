@@ -40,7 +40,7 @@ impl AuditLog {
     pub(super) fn start(config: &AuditConfig, cores: &[Doorbell]) -> io::Result<(AuditLog, Vec<Auditor>)> {
         // Renaming a device, a pipe or a link such as /dev/stdout would not rotate anything.
         let is_special = fs::symlink_metadata(&config.path).is_ok_and(|metadata| !metadata.is_file());
-        let file = LogFile::open(&config.path, Some(config.rotation).filter(|_| !is_special))?;
+        let file = LogFile::open(&config.path, (!is_special).then_some(config.rotation))?;
         let doorbell = Doorbell::new("audit")?;
         let counters = Arc::<AuditCounters>::default();
         let mailboxes = cores.iter().map(|core| mailbox([AUDIT_MAILBOX], &doorbell, core));

@@ -67,7 +67,7 @@ impl LogQueue {
         if self
             .backlog
             .bytes
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, add)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, add)
             .is_ok()
         {
             // A lossy queue reports no errors.

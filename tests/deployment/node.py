@@ -65,7 +65,7 @@ class Node:
         self.image += [bind(path, f"/usr/bin/{name}") for name, path in PROGRAMS.items() if path.exists()]
         self.image += [bind(Path(path).resolve(), path) for path in ("/lib", "/lib64") if Path(path).exists()]
 
-    def __enter__(self) -> "Node":
+    def __enter__(self) -> Node:
         return self
 
     def __exit__(self, kind: type | None, error: BaseException | None, _: object) -> None:

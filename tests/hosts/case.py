@@ -72,7 +72,7 @@ class OnHosts(unittest.TestCase):
 
         until("the agents and their programs have ended", have_ended, seconds=60, poll=0.05)
 
-    def start(self, *options: object) -> "subprocess.Popen[bytes]":
+    def start(self, *options: object) -> subprocess.Popen[bytes]:
         command = lab.bench_command("--quick", "--output", self.folder, *programs(), *options)
         with (self.folder / "log").open("w") as log:
             bench = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
@@ -80,7 +80,7 @@ class OnHosts(unittest.TestCase):
         self.addCleanup(bench.kill)
         return bench
 
-    def start_endless(self, *options: object) -> "subprocess.Popen[bytes]":
+    def start_endless(self, *options: object) -> subprocess.Popen[bytes]:
         """Returns when members and a load generator run."""
         bench = self.start(*ENDLESS, *options)
 
@@ -92,7 +92,7 @@ class OnHosts(unittest.TestCase):
         self.assertIn("ringd", lab.processes().values())
         return bench
 
-    def finish(self, bench: "subprocess.Popen[bytes]", status: int, *texts: str) -> None:
+    def finish(self, bench: subprocess.Popen[bytes], status: int, *texts: str) -> None:
         self.assertEqual(bench.wait(WAIT_SECONDS), status, self.log())
         for text in texts:
             self.assertIn(text, self.log())

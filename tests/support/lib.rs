@@ -39,7 +39,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::sync::Mutex;
 
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// Runs a test's future on a new runtime, on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -5,7 +5,7 @@
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, Owner,
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
-    Request, TimeOrNow, WriteFlags,
+    Request, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, fallocate};
 use std::collections::{BTreeSet, HashMap};
@@ -16,7 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, DirEntryExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// How long the kernel may cache entries and attributes. Nothing else changes the directory.
@@ -294,23 +294,13 @@ impl Filesystem for FuseHandler {
         &self,
         _: &Request,
         inode: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         _handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<fuser::BsdFileFlags>,
         _kill: bool,
         reply: ReplyAttr,
     ) {
         let set = |path: PathBuf| {
-            if let Some(size) = size {
+            if let Some(size) = changes.size {
                 File::options().write(true).open(&path)?.set_len(size)?;
             }
             FileAttr::try_from(&fs::symlink_metadata(path)?)
@@ -318,9 +308,19 @@ impl Filesystem for FuseHandler {
         reply_attributes(self.path(inode).and_then(set), reply);
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        _: Owner,
+        _: &[fuser::SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let make = |path: PathBuf| {
-            fs::DirBuilder::new().mode(mode).create(&path)?;
+            fs::DirBuilder::new().mode(mode.bits().into()).create(&path)?;
             self.entry(path)
         };
         reply_entry(self.below(parent, name).and_then(make), reply);
@@ -354,11 +354,12 @@ impl Filesystem for FuseHandler {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: fuser::Mode,
+        _umask: fuser::Mode,
+        _flags: fuser::OpenFlags,
         _kill: bool,
         _: Owner,
+        _: &[fuser::SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let create = |path: PathBuf| {
@@ -485,11 +486,11 @@ impl Filesystem for FuseHandler {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let file = self.opened(handle);
-        let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let mode = FallocateFlags::from_bits_retain(mode.bits() as u32);
         match fallocate(&*file, mode, offset, length) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(Errno::from(io::Error::from(error))),

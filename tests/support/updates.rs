@@ -2,7 +2,7 @@
 
 use super::server::Server;
 use super::{block_on, etcd};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use ringd_proto::etcdserverpb::{self as pb, request_op::Request};
 
 pub const OBJECT_BYTES: usize = 10_000;

@@ -256,7 +256,7 @@ impl BackupTimeline {
             if !self.damaged.is_empty()
                 && let Some(problem) = self.damaged.get(&name.path(&self.id))
             {
-                damage = damage.or(Some(problem.clone()).filter(|_| name.sequence == next));
+                damage = damage.or((name.sequence == next).then(|| problem.clone()));
                 continue;
             }
             (next, damage) = (name.sequence + 1, None);

@@ -164,7 +164,7 @@ async fn find_base(
     // The wall clock also counts the time that no process ran. The runtime is right if the clock was set back.
     let now = context.clock.read();
     let by_runtime = metadata.runtime.map(|runtime| context.clock.age_of(runtime));
-    let by_clock = Some(now.time.since(name.time)).filter(|_| name.time <= now.time);
+    let by_clock = (name.time <= now.time).then(|| now.time.since(name.time));
     let taken = by_runtime.max(by_clock).and_then(|age| now.instant.checked_sub(age));
     Ok(Some(BaseFullBackup { name, metadata, taken }))
 }

@@ -9,7 +9,7 @@ use crate::restore::replay::{ReplayedBackupItem, replay};
 use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
 use crate::{BackupTarget, Error, Result, Timestamp};
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use ringd_client::proto::{KeyValue, User};
 use ringd_state_machine::state::backend::names;

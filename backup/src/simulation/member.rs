@@ -10,7 +10,7 @@ use crate::{Error, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use ringd_client::proto::admin::{
     Fence, MetadataChange, MetadataChangesResponse, MetadataRow, ReplicatedLease, Witness,
 };
@@ -137,14 +137,14 @@ impl Member for ModelMember {
             more: pairs.next().is_some(),
             ..Default::default()
         };
-        Ok(Some(page).filter(|_| revision >= history.compact_revision))
+        Ok((revision >= history.compact_revision).then_some(page))
     }
 
     async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
         Ok(Box::new(ModelWatch {
             member: self.clone(),
             incarnation: self.call().await?.incarnation,
-            next: Some(request.start_revision).filter(|_| !request.range_end.is_empty()),
+            next: (!request.range_end.is_empty()).then_some(request.start_revision),
             delivered: 0,
             has_prev_kv: request.prev_kv,
         }))

@@ -4,7 +4,7 @@ use crate::BackupTarget;
 use crate::target::{Storage, Upload};
 use async_trait::async_trait;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

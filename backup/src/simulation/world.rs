@@ -2,7 +2,7 @@
 
 use crate::Timestamp;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::{Event, KeyValue};

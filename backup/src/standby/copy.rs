@@ -124,7 +124,7 @@ impl SnapshotHistory {
         self.revision = self.revision.max(revision.main);
         let key = fields_of(row)?.key;
         if is_marker(is_deletion, &row.value) {
-            self.marker = Some(revision).filter(|_| self.prefixes.is_empty());
+            self.marker = (self.prefixes.is_empty()).then_some(revision);
         } else if is_deletion && revision.main < self.compact_revision {
             self.kept.remove(key);
         } else if revision.main <= self.compact_revision && covers(&self.prefixes, key) {

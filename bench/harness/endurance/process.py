@@ -27,7 +27,7 @@ class Supervised(Process):
         self.lock = threading.RLock()
         directory.mkdir()
 
-    def place(self, cluster: list["Supervised"]) -> Place:
+    def place(self, cluster: list[Supervised]) -> Place:
         return Place(self.name, self.port, {member.name: member.peer_port for member in cluster})
 
     def start(self) -> None:
@@ -82,5 +82,5 @@ class Supervised(Process):
                 "wal": allocated_bytes(self.directory, lambda path: path.suffix == ".wal"),
                 "set_aside": allocated_bytes(self.directory, lambda path: ".corrupt" in path.name),
             }
-        except (OSError, KeyError):
+        except OSError, KeyError:
             return None

@@ -130,7 +130,7 @@ def prepare(arguments: Namespace, layout: Layout, path_of: Callable[[Program, st
     roles += [{"name": "client", "host": each.host.name, "cpus": each.cpus} for each in layout.clients]
     results = preflight.check(layout, settings) | {
         "machine": {
-            "time": datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds"),
+            "time": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
             "commit": git("rev-parse", "HEAD"),
             "changed": git("status", "--porcelain", "--untracked-files=no") != "",
         },

@@ -94,7 +94,7 @@ class HostsRunner(Runner):
         return [*map(str, self.programs[name]), *(f"--{flag}={value}" for flag, value in flags.items())]
 
     @contextmanager
-    def deploy(self, name: str, cores: int | None = None) -> Iterator["Deployment"]:
+    def deploy(self, name: str, cores: int | None = None) -> Iterator[Deployment]:
         """Fresh members, which serve. Each has the first `cores` of its CPUs, or all."""
         deployment = Deployment(self, name, cores)
         try:

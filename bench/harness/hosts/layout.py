@@ -4,7 +4,6 @@ import argparse
 import ipaddress
 from dataclasses import dataclass
 from itertools import zip_longest
-from typing import TypeVar
 
 from ..cluster import NAMES
 from ..machine import Failure
@@ -12,7 +11,6 @@ from .connection import Host
 from .probe import endpoint
 
 LOOPBACK = "127.0.0.1"
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True)
@@ -81,7 +79,7 @@ class Layout:
         return [member for member in self.members if member.host is host]
 
 
-def divide(cores: list[Item], members: int, has_client: bool) -> tuple[list[list[Item]], list[Item]]:
+def divide[Item](cores: list[Item], members: int, has_client: bool) -> tuple[list[list[Item]], list[Item]]:
     """Equal shares for a host's members, and the rest for its client. With too few cores, the members share theirs."""
     share = len(cores) // (members + has_client)
     if share:

@@ -44,7 +44,7 @@ class Short:
     is_optional: bool = False
     # Only a step that must not saturate a server names its load. If it does saturate one, `lighter` replaces it.
     load: str = ""
-    lighter: "Short | None" = None
+    lighter: Short | None = None
     # A headline has the rounds of --rounds. If its `seconds` are mere measuring time, --seconds replaces them.
     is_headline: bool = False
     is_timed: bool = True

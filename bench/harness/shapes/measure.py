@@ -31,7 +31,7 @@ def peak_bytes(cluster: Cluster) -> int:
     return max((member.memory()["peak_bytes"] for member in cluster.members if not member.has_ended()), default=0)
 
 
-def run_step(cluster: Cluster, client: "subprocess.Popen[str]", step: str) -> float:
+def run_step(cluster: Cluster, client: subprocess.Popen[str], step: str) -> float:
     """Returns the members' CPU time."""
     assert client.stdin and client.stdout
     before = cpu_seconds(cluster)
@@ -48,7 +48,7 @@ def run_step(cluster: Cluster, client: "subprocess.Popen[str]", step: str) -> fl
     return used
 
 
-def run_steps(cluster: Cluster, client: "subprocess.Popen[str]", cell: Cell) -> Json:
+def run_steps(cluster: Cluster, client: subprocess.Popen[str], cell: Cell) -> Json:
     preparing, measured = cell.steps()
     for step in preparing:
         run_step(cluster, client, step)

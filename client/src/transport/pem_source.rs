@@ -44,7 +44,7 @@ impl PemSource {
         let text = String::from_utf8_lossy(&self.text).replace('\u{feff}', "");
         let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
         text.lines()
-            .flat_map(|line| line.trim().bytes().chain([b'\n']))
+            .flat_map(|line| line.trim().bytes().chain(*b"\n"))
             .collect()
     }
 }

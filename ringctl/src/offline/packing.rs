@@ -126,7 +126,7 @@ impl<'a> Unpacker<'a> {
         while let Some(entry) = entries.next_entry().map_err(corrupt)? {
             // macOS adds a file's attributes as another file.
             if !entry.is_dir() && !entry.file_path().as_bytes().starts_with(b"__MACOSX/") {
-                let method = Some(entry.compression_method()).filter(|_| !entry.flags().is_encrypted());
+                let method = (!entry.flags().is_encrypted()).then(|| entry.compression_method());
                 last = Some((entry.wayfinder(), method));
                 count += 1;
             }

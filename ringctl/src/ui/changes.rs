@@ -231,7 +231,7 @@ pub(super) async fn list(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Qu
 pub(super) async fn of_key(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Query<'_>) -> Result<Value> {
     let key = query.key()?;
     let pair_at = async |keyspace: &Keyspace, revision| match keyspace.version_at(&key, revision).await? {
-        Lookup::Found(version) => Ok(Some(version.pair).filter(|_| !version.is_deletion)),
+        Lookup::Found(version) => Ok((!version.is_deletion).then_some(version.pair)),
         Lookup::Absent => Ok(None),
         Lookup::Compacted => Err(Failure::error(COMPACTED)),
     };

@@ -190,7 +190,7 @@ impl ReadMemoryReservation {
             return MemoryReserveResult::TooLarge;
         }
         let within = |used: usize| used.checked_add(bytes).filter(|used| *used <= max);
-        if used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
+        if used.try_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             if !self.exceeds && exceeded.swap(true, Ordering::Relaxed) {
                 return MemoryReserveResult::Busy;
             }
@@ -214,7 +214,7 @@ impl ReadMemoryReservation {
         let bytes = self.bytes;
         let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max() / JSON_STALLED_BUFFERS_PART;
         let add = |kept: usize| fits(kept).then_some(kept + bytes);
-        let added = shared.stalled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let added = shared.stalled.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.ok()?;
         Some(StalledReservation { shared, bytes })
     }

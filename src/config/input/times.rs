@@ -139,7 +139,7 @@ fn parse_compact(text: &str) -> Option<i64> {
         return format!("{digits:0<16}")[..16].parse().ok();
     }
     let whole_digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let parsed = match text.strip_prefix('@').or(Some(text).filter(|_| whole_digits == 10)) {
+    let parsed = match text.strip_prefix('@').or((whole_digits == 10).then_some(text)) {
         Some(seconds) => DateTime::parse_from_str(seconds, "%s%.f"),
         None if whole_digits == 8 => DateTime::parse_from_str(text, "%Y%m%dT%H%M%S%.f%#z"),
         None => return None,

@@ -66,7 +66,9 @@ fn last_commit<D: Disk>(disk: &mut D, pages: &Path) -> Option<RawCommit> {
     disk.call(Operation::Close { file }).ok()?;
     let (bytes, filled) = read.ok()?;
     let commits = bytes[..filled]
-        .chunks_exact(PAGE_BYTES)
+        .as_chunks::<PAGE_BYTES>()
+        .0
+        .iter()
         .filter_map(|page| RawCommit::decode(page).ok()?);
     commits.max_by_key(|commit| commit.generation)
 }

@@ -337,7 +337,7 @@ impl State {
                 return Ok(ApplyStartResult::Done(ApplyResponse::Txn(TxnOutcome {
                     revision: self.revision,
                     succeeded: true,
-                    operations: SmallVec::from_buf([TxnOperationOutcome::Put(outcome)]),
+                    operations: SmallVec::from([TxnOperationOutcome::Put(outcome)]),
                 })));
             }
             let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;

@@ -151,7 +151,7 @@ pub struct TxnOutcome {
     pub succeeded: bool,
     /// The result of each operation of the branch taken. Kubernetes' single operation is inline, because memory that
     /// the log core allocates and a serve core frees costs both of them cache misses.
-    pub operations: SmallVec<[TxnOperationOutcome; 1]>,
+    pub operations: SmallVec<TxnOperationOutcome, 1>,
 }
 
 /// The result of one operation of a transaction.

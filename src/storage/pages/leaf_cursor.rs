@@ -126,7 +126,7 @@ mod tests {
     use super::super::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch};
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Whatever it read earlier, from this commit or an older one, the cursor finds what a lookup from the root finds.
     #[test]

@@ -177,7 +177,13 @@ impl MetaPageContents {
         out.extend_from_slice(&(self.fields.membership.len() as u32).to_le_bytes());
         out.extend_from_slice(&self.fields.membership);
         out.resize(SECTORS * PAYLOAD, 0);
-        for (index, (sector, payload)) in page.chunks_exact_mut(SECTOR).zip(out.chunks_exact(PAYLOAD)).enumerate() {
+        for (index, (sector, payload)) in page
+            .as_chunks_mut::<SECTOR>()
+            .0
+            .iter_mut()
+            .zip(out.as_chunks::<PAYLOAD>().0.iter())
+            .enumerate()
+        {
             sector[4..8].copy_from_slice(&[index as u8, SECTORS as u8, 0, 0]);
             sector[8..SECTOR_HEADER].copy_from_slice(&self.generation.to_le_bytes());
             sector[SECTOR_HEADER..].copy_from_slice(payload);
@@ -282,7 +288,7 @@ pub(super) fn inspect(page: &[u8]) -> MetaPageState {
     let mut payload = Vec::with_capacity(SECTORS * PAYLOAD);
     let mut generations = Vec::with_capacity(SECTORS);
     let mut first_error = None;
-    for (index, sector) in page.chunks_exact(SECTOR).enumerate() {
+    for (index, sector) in page.as_chunks::<SECTOR>().0.iter().enumerate() {
         match check_sector(index, sector) {
             Ok(generation) => generations.push(generation),
             Err(reason) => {

@@ -452,7 +452,7 @@ fn put_entries<'a>(page: &mut [u8], entries: impl ExactSizeIterator<Item = &'a [
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeSet;
 
     fn leaf(keys: &[&[u8]]) -> (Vec<u8>, PageAddress) {

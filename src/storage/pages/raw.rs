@@ -36,7 +36,7 @@ impl RawCommit {
             return Ok(None);
         };
         let mut payload = Vec::with_capacity(page.len());
-        for (index, sector) in page.chunks_exact(SECTOR).enumerate() {
+        for (index, sector) in page.as_chunks::<SECTOR>().0.iter().enumerate() {
             if check_sector(index, sector) == Ok(generation) {
                 payload.extend_from_slice(&sector[SECTOR_HEADER..]);
             } else {

@@ -262,7 +262,7 @@ impl SharedResidentPages {
     /// Keeps a page read from the file in memory, unless its table slot is taken. Returns false if capacity is reached.
     pub(super) fn insert_if_free(&self, address: PageAddress, block: VerifiedPageBytes) -> bool {
         let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity());
-        if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
+        if self.bytes.try_update(Relaxed, Relaxed, grow).is_err() {
             return false;
         }
         let entry = MemoryResidentPage::new(address, block, NEVER_READ);

@@ -294,12 +294,12 @@ fn peer_hashkv_endpoint_matches_etcd() {
 
 /// Returns `Some` once the first two members report the hash of the compaction at `revision`.
 async fn hash_compacted(cluster: &Cluster, revision: i64) -> Option<()> {
-    for member in 0..2 {
+    for member in &cluster.members[..2] {
         // Check this first: before the compaction is applied, a freshly computed hash looks like the stored one.
-        let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;
+        let channel = Channel::connect(&member.address()).await.ok()?;
         let now = hash_at(&channel, 0).await.ok()?;
         (now.compact_revision == revision).then_some(())?;
-        let address = cluster.members[member].peer_address();
+        let address = member.peer_address();
         let body = format!(r#"{{"revision":{revision}}}"#);
         let length = body.len();
         let request = format!(

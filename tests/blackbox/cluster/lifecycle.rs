@@ -19,8 +19,8 @@ fn readiness_is_logged_only_once_there_is_a_leader() {
     wait::until("it answers", || cluster.members[0].http_get("/version").is_ok());
     assert!(!cluster.members[0].log().contains(READY), "there is no leader yet");
     cluster.members[1].spawn().expect("a member starts");
-    for member in 0..2 {
-        wait::until("it is ready", || cluster.members[member].log().contains(READY));
+    for member in &cluster.members[..2] {
+        wait::until("it is ready", || member.log().contains(READY));
     }
 }
 

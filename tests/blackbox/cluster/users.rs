@@ -1,7 +1,7 @@
 //! Authentication in mixed clusters: every member knows every user, and none serves anonymous callers.
 
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::authpb::permission::Type;
 use ringd_proto::etcdserverpb as pb;

@@ -88,9 +88,9 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
     for (step, (old, program, name, version)) in steps.into_iter().enumerate() {
         if program == Program::Etcd36 {
             // Make ringd send a snapshot: a restart discards its raft log before the last checkpoint.
-            for member in 1..3 {
-                cluster.members[member].stop();
-                cluster.members[member].restart();
+            for member in &mut cluster.members[1..3] {
+                member.stop();
+                member.restart();
             }
             block_on(cluster.transfer_leadership(2));
             write(&cluster, 2, "other");

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::etcdserverpb::request_op::Request;

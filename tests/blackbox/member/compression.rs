@@ -2,7 +2,7 @@
 //! under updates of large objects.
 
 use crate::ringctl::{etcdutl, ringctl, save, text};
-use rand::Rng;
+use rand::RngExt;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::mvccpb::Event;
@@ -53,7 +53,7 @@ pub fn page_format(server: &Server) -> u32 {
 /// Whether the page file has a node of the tree that stores compression dictionaries.
 pub fn has_dictionaries(server: &Server) -> bool {
     let file = page_file(server);
-    let mut pages = file.chunks_exact(PAGE_BYTES).zip(0u64..).skip(2);
+    let mut pages = file.as_chunks::<PAGE_BYTES>().0.iter().zip(0u64..).skip(2);
     pages.any(|(page, number)| page[4..6] == [1, 7] && page[8..16] == number.to_le_bytes())
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb as pb;
 use support::{
@@ -209,7 +209,7 @@ fn rise(values: &[f64]) -> (f64, f64) {
 
 /// The lowest sample of each period between two compactions.
 fn minima(samples: &[ResourceUsage], resource: fn(&ResourceUsage) -> u64) -> Vec<u64> {
-    let periods = samples.chunks_exact(SAMPLES_PER_COMPACTION as usize);
+    let periods = samples.as_chunks::<{ SAMPLES_PER_COMPACTION as usize }>().0.iter();
     periods.filter_map(|period| period.iter().map(resource).min()).collect()
 }
 

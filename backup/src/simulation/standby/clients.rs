@@ -3,7 +3,7 @@
 use super::site::Site;
 use crate::simulation::checks::{Check, Violation, ensure};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use ringd_proto::etcdserverpb::LeaseGrantRequest;
 use ringd_state_machine::auth::AuthResponse;

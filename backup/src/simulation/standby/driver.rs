@@ -10,7 +10,7 @@ use crate::standby::{self, Clusters, RoleStatus, Switchover, SwitchoverOptions, 
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ringd_state_machine::state_table::ClusterRole;
 use std::rc::Rc;
 use std::sync::Arc;

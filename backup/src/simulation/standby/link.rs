@@ -9,7 +9,7 @@ use crate::run::connection::Connection;
 use crate::run::fences;
 use crate::{Error, Result};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::admin::{Fence, StandbyChangeRequest};

@@ -77,7 +77,7 @@ impl<'f> Checkpoint<'f> {
         checkpoint.read_dictionaries(&trees[TreeId::Dictionaries as usize])?;
         checkpoint.verify_records()?;
         if checkpoint.is_guessed {
-            checkpoint.gaps = vec![1..=checkpoint.fields.revision];
+            checkpoint.gaps = Vec::from_iter(std::iter::once(1..=checkpoint.fields.revision));
             checkpoint.fields.applied_index = checkpoint.guess_applied_index(log)?;
         }
         checkpoint.find_copies(log);

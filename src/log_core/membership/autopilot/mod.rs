@@ -252,7 +252,7 @@ impl Autopilot {
             return None;
         }
         let mut observations = current.unwrap_or_else(|| Observations::new(node, self.election_timeout, now));
-        let max_lag = Some(self.config.max_lag).filter(|_| !is_injected!(IgnoresLag));
+        let max_lag = (!is_injected!(IgnoresLag)).then_some(self.config.max_lag);
         observations.sample(node, members, max_lag, now);
         if !observations.has_quorum(members, now) && !is_injected!(IgnoresQuorum) {
             observations.restart_silence(now);

@@ -41,10 +41,15 @@ pub(super) fn decode(frame: &[u8]) -> Result<Option<ProgressHintMessage>, WireEr
         let max = PROGRESS_HINTS_PER_MESSAGE;
         return Err(WireError::TooMany { field: "hints", max });
     }
-    let hints = hints.chunks_exact(HINT_BYTES).map(|mut hint| ProgressHint {
-        prefix: hint.get_u32(),
-        revision: hint.get_i64(),
-    });
+    let hints = hints
+        .as_chunks::<HINT_BYTES>()
+        .0
+        .iter()
+        .map(|hint| &hint[..])
+        .map(|mut hint| ProgressHint {
+            prefix: hint.get_u32(),
+            revision: hint.get_i64(),
+        });
     Ok(Some(ProgressHintMessage::Hints(hints.collect())))
 }
 

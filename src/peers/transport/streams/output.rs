@@ -77,7 +77,7 @@ impl StreamOutput {
         }
         let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
         let mut start = 0;
-        for (pair, (at, bytes)) in slices.chunks_exact_mut(2).zip(&self.shared) {
+        for (pair, (at, bytes)) in slices.as_chunks_mut::<2>().0.iter_mut().zip(&self.shared) {
             pair.copy_from_slice(&[IoSlice::new(&self.copied[start..*at]), IoSlice::new(bytes)]);
             start = *at;
         }

@@ -388,7 +388,7 @@ impl Connection {
         }
         let mut last_window = None;
         let mut largest_window = None;
-        for entry in payload.chunks_exact(6) {
+        for entry in payload.as_chunks::<6>().0 {
             let id = u16::from_be_bytes([entry[0], entry[1]]);
             let value = read_u32(&entry[2..]);
             if id == setting::INITIAL_WINDOW_SIZE {

@@ -207,8 +207,8 @@ mod tests {
                     while seen < RECORDS {
                         let filled = block.filled();
                         assert_eq!(filled.len() % 8, 0);
-                        for (number, record) in filled.chunks_exact(8).enumerate().skip(seen) {
-                            assert_eq!(u64::from_le_bytes(record.try_into().unwrap()), number as u64);
+                        for (number, record) in filled.as_chunks::<8>().0.iter().enumerate().skip(seen) {
+                            assert_eq!(u64::from_le_bytes(*record), number as u64);
                         }
                         seen = filled.len() / 8;
                     }

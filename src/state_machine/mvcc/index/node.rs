@@ -468,7 +468,7 @@ fn tag(key: &[u8]) -> u8 {
 /// The number of sorted eight-byte key fragments below `wanted`. Probes each cache line once, with independent loads
 /// that can overlap, and then scans one line.
 fn rank(fragments: &[u64], wanted: u64) -> usize {
-    let lines = fragments.chunks_exact(LINE);
+    let lines = fragments.as_chunks::<LINE>().0.iter();
     let before = LINE * lines.filter(|line| line[LINE - 1] < wanted).count();
     before
         + fragments[before..]

@@ -82,7 +82,7 @@ impl SharedLeaseExpiry {
         // Threads read the clock at different moments, so never move the expiry backwards.
         let renewed = |at_ns: u64| (at_ns > now_ns).then_some(at_ns.max(until_ns));
         self.at_ns
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, renewed)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, renewed)
             .ok()
             .map(|_| self.ttl_s)
     }

@@ -51,7 +51,7 @@ fn remaining_ttl_is_truncated_toward_zero() {
     lessor.attach(1, b"b", &KeyIndexTree::new());
     lessor.attach(1, b"a", &KeyIndexTree::new());
     let with_keys = lessor.time_to_live(1, true, at(100)).unwrap();
-    assert_eq!(with_keys.keys, [b"a"[..].into(), b"b"[..].into()]);
+    assert_eq!(with_keys.keys, [b"a", b"b"].map(|key| Box::<[u8]>::from(&key[..])));
     lessor.detach(1, b"b");
     assert_eq!(lessor.time_to_live(1, true, at(100)).unwrap().keys.len(), 1);
     assert!(lessor.time_to_live(1, false, at(100)).unwrap().keys.is_empty());

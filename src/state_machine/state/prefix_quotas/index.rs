@@ -17,7 +17,7 @@ type Bitmap = [u64; QUOTAS_MAX.div_ceil(WORD_BITS)];
 
 /// The words of a [`Bitmap`] that are not zero, each with its number. Most sets have one pattern.
 #[derive(Debug, Default)]
-struct SlotSet(SmallVec<[(usize, u64); 1]>);
+struct SlotSet(SmallVec<(usize, u64), 1>);
 
 impl SlotSet {
     /// Adds a slot that is above all others in the set.
@@ -107,7 +107,7 @@ impl PatternIndex {
     }
 
     /// The positions of the patterns that match `key`, last first. That order decides which quota an error names.
-    pub(super) fn matching(&self, key: &[u8]) -> SmallVec<[usize; 8]> {
+    pub(super) fn matching(&self, key: &[u8]) -> SmallVec<usize, 8> {
         let mut candidates = Bitmap::default().map(|_| u64::MAX);
         let mut matches = Bitmap::default();
         let mut rest = key;
@@ -124,7 +124,7 @@ impl PatternIndex {
             }
             (candidates, rest) = (continuing, &rest[slash + 1..]);
         }
-        let mut positions = SmallVec::<[usize; 8]>::new();
+        let mut positions = SmallVec::<usize, 8>::new();
         for (word, mut bits) in matches.into_iter().enumerate() {
             while bits != 0 {
                 positions.push(self.positions[word * WORD_BITS + bits.trailing_zeros() as usize]);

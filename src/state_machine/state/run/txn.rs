@@ -63,7 +63,7 @@ pub(crate) struct TxnExecution {
     held_bytes: usize,
 }
 
-type OpenTxns = SmallVec<[TxnOutcome; 1]>;
+type OpenTxns = SmallVec<TxnOutcome, 1>;
 
 /// A transaction's operation that is in progress across several apply calls.
 enum RunningTxnOperation {

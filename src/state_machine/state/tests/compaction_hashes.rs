@@ -10,7 +10,7 @@ use crate::state::compaction_hash::{
 };
 use bytes::Bytes;
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use ringd_proto::interval::RangeEnd;

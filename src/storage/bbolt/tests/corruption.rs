@@ -88,7 +88,7 @@ fn keys_have_to_ascend() {
     let keys = ["k1", "k2", "k3"].map(|key| (key.into(), b"v".to_vec()));
     let file = written(&Contents::from([(b"b".to_vec(), keys.into())])).unwrap();
     let at = file.windows(2).position(|bytes| bytes == b"k2").unwrap() + 1;
-    for last in [b'1', b'0', b'3', b'4'] {
+    for last in *b"1034" {
         let mut file = file.clone();
         file[at] = last;
         assert!(failure(&file).contains("out of order"));

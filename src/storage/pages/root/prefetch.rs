@@ -167,7 +167,7 @@ mod tests {
     use super::*;
     use crate::pages::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch};
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Lookups return the same results after a prefetch, for any cache content, page shape, and present or absent
     /// records.

@@ -320,7 +320,7 @@ impl VerifiedPageStream {
         let mut meta = self.meta.clone();
         meta.fields.membership = membership;
         // Both meta pages describe the complete store, so startup never needs the entries before its applied index.
-        for page in pages.chunks_exact_mut(PAGE_BYTES) {
+        for page in pages.as_chunks_mut::<PAGE_BYTES>().0 {
             meta.encode(page);
             meta.generation += 1;
         }

@@ -6,7 +6,7 @@ use crate::limits::pages::{HEADROOM_PAGES, PAGE_BYTES, RESERVE_PAGES};
 use crate::pages::store::checkpoint::RELOCATE_PAGES;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Runs rounds that each overwrite a fifth of the keys and delete the superseded records.
 fn age(

@@ -4,7 +4,7 @@ use super::crash::{drive_cut, recovered};
 use super::*;
 use crate::limits::pages::{CLASSES_MAX, PAGE_BYTES};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use ringd_disk::faulty::FaultyDisk;
 use std::ops::Range;
 

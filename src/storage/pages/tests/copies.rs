@@ -4,7 +4,7 @@ use super::compression::noise;
 use super::*;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A store's keys and values.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use super::model::{random_batch, random_options};
 use super::*;
 use crate::limits::pages::{CATCH_UP_WRITING_BYTES, PAGE_BYTES};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ringd_disk::disk::DiskCompletion;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use rustix::io::Errno;

@@ -8,7 +8,7 @@ use crate::limits::pages::PAGE_BYTES;
 use crate::pages::store::defragment::DEFRAGMENT_READER_WAIT_MS;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ringd_disk::buffer::is_zero;
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use rustix::io::Errno;

@@ -4,7 +4,7 @@ use super::compression::{object, unmigrated};
 use super::resident::preload;
 use super::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(in super::super) const LENGTHS: [usize; 8] = [0, 10, 300, 512, 513, 1500, 9000, 40_000];
 

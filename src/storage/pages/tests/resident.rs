@@ -242,7 +242,7 @@ fn pages_of_scans_and_of_old_commits_do_not_become_resident() {
 
 #[test]
 fn request_to_a_large_store_reads_only_the_blocks_of_its_value() {
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
     let mut rng = rand::rngs::StdRng::seed_from_u64(1);
     let mut disk = MemoryDisk::new();
     // Without compression, records have no checksums.

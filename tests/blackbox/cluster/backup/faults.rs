@@ -1,7 +1,7 @@
 //! Restores equal the cluster's history, although the backup process and the leader were killed under load.
 
 use super::harness::{BackupFixture, assert_same_history, assert_succeeds, put};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_client::Client;
 use ringd_client::proto::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest};

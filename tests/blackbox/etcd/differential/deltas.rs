@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb as pb;
 

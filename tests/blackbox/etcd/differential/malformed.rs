@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use ringd_proto::schema::HasSchema;
 use ringd_proto::{depth, etcdserverpb as pb};
 

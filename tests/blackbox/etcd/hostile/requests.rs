@@ -1,7 +1,7 @@
 //! Draws mutated requests that etcd survives, and whose outcome does not depend on timing.
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::etcdserverpb::request_op::Request;

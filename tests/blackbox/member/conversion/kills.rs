@@ -5,7 +5,7 @@
 //! system call after which the names in the directory have changed a random number of times.
 
 use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as};
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use ringd_conversion::{ImportExportRecovery, SnapAndWalDirs, imported_from, recover};
 use ringd_reactor::disk::OsFileSystem;
 use std::collections::{BTreeMap, BTreeSet};

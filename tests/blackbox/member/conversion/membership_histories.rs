@@ -7,7 +7,7 @@
 use super::{FIRST_SEGMENT, member_path};
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ringd_log_core::consensus::convert::kind;
 use ringd_storage::wal::offline::{SegmentReader, SegmentWriter};
 use ringd_storage::wal::{Entry, HardState, Metadata, SegmentName, WalRecordPayload};

@@ -17,7 +17,7 @@ use std::{
 
 use self::bytes::{call, connect, large_entry, push, unary};
 use prost::Message;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_proto::etcdserverpb as pb;
 use support::{

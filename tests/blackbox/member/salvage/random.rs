@@ -2,7 +2,7 @@
 
 use super::store::{PAGE, Store, base64};
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use support::number_from_environment;
 

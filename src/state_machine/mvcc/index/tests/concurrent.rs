@@ -61,7 +61,7 @@ impl PrecomputedKeyHistory {
             counts: vec![0; 2],
         };
         for main in 2..mains as i64 {
-            let mut numbers: Vec<usize> = (0..KEYS).choose_multiple(&mut random, 4);
+            let mut numbers: Vec<usize> = (0..KEYS).sample(&mut random, 4);
             // One key is written all the time, so that its list grows while it is read.
             numbers.retain(|number| *number != 0);
             numbers.push(0);

@@ -78,7 +78,7 @@ impl EagerProgress {
         !self.awaited.is_empty()
     }
 
-    fn matching(&self, hint: ProgressHint, source: HintSource) -> SmallVec<[u32; 8]> {
+    fn matching(&self, hint: ProgressHint, source: HintSource) -> SmallVec<u32, 8> {
         let watches = self
             .by_prefix
             .range((hint.prefix, source, 0)..=(hint.prefix, source, u32::MAX));

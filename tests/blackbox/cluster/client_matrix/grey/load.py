@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,7 +38,7 @@ class Load:
     def record(self, session: str, what: str, detail: str = "") -> float:
         now = time.monotonic()
         self.reports.append(Report(now, session, what, detail))
-        self.log.write(f"{datetime.now(timezone.utc):%T.%f} {session} {what} {detail}\n")
+        self.log.write(f"{datetime.now(UTC):%T.%f} {session} {what} {detail}\n")
         return now
 
     def select(self, what: str, begin: float = 0, end: float = float("inf")) -> list[Report]:
