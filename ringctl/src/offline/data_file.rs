@@ -4,6 +4,7 @@ use super::backup::check_hash;
 use super::database::{Database, DatabaseError, PairVisitor};
 use super::directory::{DirectoryError, LOCKED, check_layout};
 use super::{input, log};
+use bytes::Bytes;
 use ringd_backup::restore::KeyVersion;
 use ringd_log_core::boot::database::OLD_PAGE_FILE;
 use ringd_state_machine::mvcc::marker::is_marker;
@@ -17,6 +18,8 @@ use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+pub(crate) use super::database::PairPlace;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -140,21 +143,25 @@ impl DataFile {
     pub(crate) fn for_each_version(
         &self,
         last: i64,
-        mut visit: impl FnMut(&KeyVersion) -> ControlFlow<()>,
+        mut visit: impl FnMut(&KeyVersion, PairPlace) -> ControlFlow<()>,
     ) -> Result<()> {
         let mut is_ended = false;
-        let read = self.database.borrow_mut().for_each(names::KEY, &mut |key, stored| {
-            let (revision, is_tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
-            let version = KeyVersion {
-                revision,
-                is_tombstone,
-                stored,
-                fields: KeyValueView::decode(stored).ok_or("the value is not a valid mvccpb.KeyValue")?,
-                time: None,
-            };
-            is_ended = revision.main > last || (!is_marker(is_tombstone, stored) && visit(&version).is_break());
-            if is_ended { Err("ended early".into()) } else { Ok(()) }
-        });
+        let read = self
+            .database
+            .borrow_mut()
+            .for_each_placed(names::KEY, |key, stored, place| {
+                let (revision, is_tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
+                let version = KeyVersion {
+                    revision,
+                    is_tombstone,
+                    stored,
+                    fields: KeyValueView::decode(stored).ok_or("the value is not a valid mvccpb.KeyValue")?,
+                    time: None,
+                };
+                is_ended =
+                    revision.main > last || (!is_marker(is_tombstone, stored) && visit(&version, place).is_break());
+                if is_ended { Err("ended early".into()) } else { Ok(()) }
+            });
         if is_ended { Ok(()) } else { Ok(read?) }
     }
 
@@ -164,8 +171,8 @@ impl DataFile {
     }
 
     /// The value of a put that [`Self::for_each_version`] has visited.
-    pub(crate) fn value(&self, revision: Revision) -> Result<Vec<u8>> {
-        let value = self.database.borrow_mut().value(revision)?;
+    pub(crate) fn value(&self, revision: Revision, place: PairPlace) -> Result<Bytes> {
+        let value = self.database.borrow_mut().value(revision, place)?;
         let lost = || format!("{}: revision {} has vanished", self.path.display(), revision.main);
         Ok(value.ok_or_else(lost)?)
     }

@@ -8,6 +8,7 @@ use super::ringd_buckets::{BucketError, RingdBuckets};
 use super::source::Source;
 use super::{input, replay};
 use crate::progress::Progress;
+use bytes::Bytes;
 use ringd_disk::disk::{Disk, DiskError, OpenMode};
 use ringd_proto::ringdpb::StandbyState;
 use ringd_state_machine::mvcc::marker::is_marker;
@@ -84,6 +85,13 @@ pub(crate) enum DatabaseError {
 /// A callback for each key and value. An error stops the iteration.
 pub(crate) type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
 
+/// Where a key and its value are in etcd's format. It is empty for a page file, whose records are found by revision.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PairPlace {
+    pub offset: u64,
+    pub length: usize,
+}
+
 /// An open database file, locked so that no server can modify it.
 pub(crate) struct Database {
     path: PathBuf,
@@ -124,6 +132,7 @@ impl Database {
             DatabaseFile::Etcd { file, source }
         } else {
             let store = PageStore::open(&mut disk, path, Options::new(0..OPERATIONS as u64, SKIP_SECRETS))?;
+            disk.buffer_reads(store.file(), path)?;
             let mut later = None;
             if let Source::Member { wal: Some(wal), .. } = source {
                 later = replay::changes(&store, &mut disk, wal).map_err(|error| DatabaseError::Replay {
@@ -137,7 +146,7 @@ impl Database {
                     path.display()
                 );
             }
-            let data = Box::new(RingdBuckets { store, later });
+            let data = Box::new(RingdBuckets::new(store, later));
             // A command that every role allows must not fail on a corrupt page that it does not need.
             if !ClusterRole::ALL.iter().all(|role| role.allows(operation)) {
                 check_role(data.role(&mut disk)?, operation)?;
@@ -177,50 +186,41 @@ impl Database {
     /// The revision of ringd's data, or else that of the last stored version.
     pub(super) fn last_revision(&mut self) -> Result<i64, DatabaseError> {
         let mut last = self.revision().unwrap_or(1);
-        self.seek(&[u8::MAX], |key, _| {
-            last = last.max(Revision::from_bytes(key).map_or(0, |(revision, _)| revision.main));
-            ControlFlow::Continue(())
-        })?;
-        Ok(last)
-    }
-
-    /// The value that was put at `revision`.
-    pub(super) fn value(&mut self, revision: Revision) -> Result<Option<Vec<u8>>, DatabaseError> {
-        if let DatabaseFile::Ringd(data) = &self.kind {
-            return Ok(data.value(&mut self.disk, revision)?);
-        }
-        let (wanted, length) = revision.to_bytes(false);
-        let mut value = None;
-        self.seek(&wanted[..length], |key, stored| {
-            if key < &wanted[..length] {
-                return ControlFlow::Continue(());
-            }
-            let record = KeyValueView::decode(stored).filter(|_| key == &wanted[..length]);
-            value = record.map(|record| record.value.to_vec());
-            ControlFlow::Break(())
-        })?;
-        Ok(value)
-    }
-
-    /// Visits the `key` bucket of etcd's format from the leaf that would hold `start`. It bypasses the disk's threads
-    /// and read-ahead, which only slow a lookup down.
-    fn seek(&mut self, start: &[u8], mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), ReadError> {
         let DatabaseFile::Etcd { file, .. } = &self.kind else {
-            return Ok(());
+            return Ok(last);
         };
+        // This bypasses the disk's threads and read-ahead, which only slow a lookup down.
         let buckets = list_buckets(file, &mut self.lock)?;
         if let Some((_, bucket)) = buckets.iter().find(|(name, _)| name == names::KEY) {
             let mut cursor = file.cursor(bucket);
-            cursor.skip_leaves_before(start);
+            cursor.skip_leaves_before(&[u8::MAX]);
             while let Some(element) = cursor.next(&mut self.lock)? {
-                if let ValueOrBucket::Value(value) = element.content
-                    && visit(element.key, value).is_break()
+                if let (ValueOrBucket::Value(_), Some((revision, _))) =
+                    (element.content, Revision::from_bytes(element.key))
                 {
-                    break;
+                    last = last.max(revision.main);
                 }
             }
         }
-        Ok(())
+        Ok(last)
+    }
+
+    /// The value that was put at `revision`, whose pair was visited at `place`.
+    pub(super) fn value(&mut self, revision: Revision, place: PairPlace) -> Result<Option<Bytes>, DatabaseError> {
+        if let DatabaseFile::Ringd(data) = &mut self.kind {
+            return Ok(data.value(&mut self.disk, revision)?.map(Bytes::from));
+        }
+        let mut pair = vec![0; place.length];
+        self.lock.read_at(place.offset, &mut pair).map_err(|source| DiskError {
+            operation: "read",
+            path: self.path.clone(),
+            source,
+        })?;
+        // The lock does not keep another program from overwriting the file.
+        let (key, length) = revision.to_bytes(false);
+        let pair = Bytes::from(pair);
+        let record = pair.strip_prefix(&key[..length]).and_then(KeyValueView::decode);
+        Ok(record.map(|record| pair.slice_ref(record.value)))
     }
 
     /// The database's size in bytes, up to the end of its last page.
@@ -311,13 +311,22 @@ impl Database {
 
     /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.
     pub(super) fn for_each(&mut self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<(), DatabaseError> {
+        self.for_each_placed(bucket, |key, value, _| visit(key, value))
+    }
+
+    /// Like [`Self::for_each`], with the place of each pair.
+    pub(super) fn for_each_placed(
+        &mut self,
+        bucket: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8], PairPlace) -> Result<(), Box<dyn Error>>,
+    ) -> Result<(), DatabaseError> {
         let path = self.path.clone();
         if self.shows_progress {
             self.disk
                 .set_progress(Progress::reading("reading", &input::location(&path)));
         }
         let mut rejected = None;
-        let mut visit = |key: &[u8], value: &[u8]| match visit(key, value) {
+        let mut visit = |key: &[u8], value: &[u8], place| match visit(key, value, place) {
             Ok(()) => ControlFlow::Continue(()),
             Err(reason) => {
                 rejected = Some(DatabaseError::Pair {
@@ -336,14 +345,17 @@ impl Database {
                     let mut cursor = file.cursor(found);
                     while let Some(element) = cursor.next(&mut source.on(&mut self.disk))? {
                         if let ValueOrBucket::Value(value) = element.content
-                            && visit(element.key, value).is_break()
+                            && let (offset, length) = (element.offset, element.key.len() + value.len())
+                            && visit(element.key, value, PairPlace { offset, length }).is_break()
                         {
                             break;
                         }
                     }
                 }
             }
-            DatabaseFile::Ringd(data) => data.for_each(&mut self.disk, bucket, visit)?,
+            DatabaseFile::Ringd(data) => data.for_each(&mut self.disk, bucket, |key, value| {
+                visit(key, value, PairPlace::default())
+            })?,
         }
         self.disk.set_progress(Progress::none());
         rejected.map_or(Ok(()), Err)

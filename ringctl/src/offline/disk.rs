@@ -2,10 +2,14 @@
 
 use super::input;
 use crate::progress::Progress;
-use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_disk::buffer::AlignedBuffer;
+use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd_reactor::Doorbell;
 use ringd_reactor::disk::{DiskOptions, ThreadPoolDisk};
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 /// A thread-based disk, which works without io_uring.
 pub(crate) fn open() -> io::Result<ThreadPoolDisk> {
@@ -65,6 +69,13 @@ impl Disk for ProgressReportingDisk {
 pub(crate) struct ReadOnlyDisk {
     disk: ProgressReportingDisk,
     completed: Vec<DiskCompletion>,
+    buffered: Option<BufferedFile>,
+}
+
+struct BufferedFile {
+    id: FileId,
+    file: File,
+    path: PathBuf,
 }
 
 impl ReadOnlyDisk {
@@ -72,6 +83,7 @@ impl ReadOnlyDisk {
         Ok(ReadOnlyDisk {
             disk: ProgressReportingDisk::open(Progress::none())?,
             completed: Vec::new(),
+            buffered: None,
         })
     }
 
@@ -80,8 +92,46 @@ impl ReadOnlyDisk {
         self.disk.progress = progress;
     }
 
+    /// Reads the open file `id` on the calling thread and through the kernel's cache from now on. A tree is read one
+    /// page at a time, and each direct read would wait for the device and for another thread.
+    pub(super) fn buffer_reads(&mut self, id: FileId, path: &Path) -> Result<(), DiskError> {
+        let path = path.to_path_buf();
+        match File::open(input::location(&path)) {
+            Ok(file) => self.buffered = Some(BufferedFile { id, file, path }),
+            Err(source) => {
+                return Err(DiskError {
+                    operation: "open",
+                    path,
+                    source,
+                });
+            }
+        }
+        Ok(())
+    }
+
     fn complete(&mut self, token: u64, result: Result<DiskOpOutcome, DiskError>) {
         self.completed.push(DiskCompletion { token, result });
+    }
+}
+
+impl BufferedFile {
+    fn read(&self, offset: u64, mut buffer: AlignedBuffer) -> Result<DiskOpOutcome, DiskError> {
+        let mut length = 0;
+        while length < buffer.len() {
+            match self.file.read_at(&mut buffer[length..], offset + length as u64) {
+                Ok(0) => break,
+                Ok(count) => length += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(source) => {
+                    return Err(DiskError {
+                        operation: "read",
+                        path: self.path.clone(),
+                        source,
+                    });
+                }
+            }
+        }
+        Ok(DiskOpOutcome::Read { buffer, length })
     }
 }
 
@@ -99,6 +149,13 @@ impl Disk for ReadOnlyDisk {
                     source: io::ErrorKind::ReadOnlyFilesystem.into(),
                 };
                 self.complete(token, Err(refused));
+            }
+            Operation::Read { file, offset, buffer }
+                if let Some(open) = &self.buffered
+                    && open.id == file =>
+            {
+                self.disk.progress.advance(buffer.len() as u64);
+                self.complete(token, open.read(offset, buffer));
             }
             Operation::Read { .. } | Operation::List { .. } | Operation::Close { .. } => {
                 self.disk.submit(token, operation);
@@ -126,7 +183,7 @@ impl Disk for ReadOnlyDisk {
     fn wait(&mut self, completions: &mut Vec<DiskCompletion>) {
         match self.completed.is_empty() {
             true => self.disk.wait(completions),
-            false => self.poll(completions),
+            false => completions.append(&mut self.completed),
         }
     }
 }

@@ -32,8 +32,17 @@ pub(crate) struct BlockingPageReader<'a> {
 
 impl<'a> BlockingPageReader<'a> {
     pub(crate) fn new(store: &'a PageStore, disk: &'a mut dyn Disk) -> BlockingPageReader<'a> {
-        let cache = PageCache::new(CACHE_BYTES);
+        BlockingPageReader::with_cache(store, disk, None)
+    }
+
+    /// Continues with the cache of an earlier reader of the same store.
+    pub(crate) fn with_cache(store: &'a PageStore, disk: &'a mut dyn Disk, cache: Option<PageCache>) -> Self {
+        let cache = cache.unwrap_or_else(|| PageCache::new(CACHE_BYTES));
         BlockingPageReader { store, disk, cache }
+    }
+
+    pub(crate) fn into_cache(self) -> PageCache {
+        self.cache
     }
 
     /// Repeats `attempt` until it has all the pages that it needs.

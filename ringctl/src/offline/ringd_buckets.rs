@@ -13,7 +13,7 @@ use ringd_state_machine::state::backend::{EtcdDbExportError, decode_marker, fixe
 use ringd_state_machine::state::standby::stored_role;
 use ringd_state_machine::state_table::ClusterRole;
 use ringd_storage::pages::{
-    KeyVersionScan, MetadataTreeScan, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
+    KeyVersionScan, MetadataTreeScan, PageCache, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -42,9 +42,19 @@ pub(crate) enum BucketError {
 pub(crate) struct RingdBuckets {
     pub store: PageStore,
     pub later: Option<CheckpointChanges>,
+    /// The pages that earlier calls of [`Self::value`] have read.
+    value_cache: Option<PageCache>,
 }
 
 impl RingdBuckets {
+    pub(crate) fn new(store: PageStore, later: Option<CheckpointChanges>) -> RingdBuckets {
+        RingdBuckets {
+            store,
+            later,
+            value_cache: None,
+        }
+    }
+
     /// Visits a bucket's pairs in key order, until `visit` breaks.
     pub(crate) fn for_each(
         &self,
@@ -104,13 +114,18 @@ impl RingdBuckets {
     }
 
     /// The value that was put at `revision`.
-    pub(super) fn value(&self, disk: &mut ReadOnlyDisk, revision: Revision) -> Result<Option<Vec<u8>>, BucketError> {
+    pub(super) fn value(
+        &mut self,
+        disk: &mut ReadOnlyDisk,
+        revision: Revision,
+    ) -> Result<Option<Vec<u8>>, BucketError> {
         if let Some(record) = self.later.as_ref().and_then(|later| later.window.get(revision)) {
             return Ok(Some(record.fields().value.to_vec()));
         }
         let Revision { main, sub } = revision;
-        let mut pages = BlockingPageReader::new(&self.store, disk);
+        let mut pages = BlockingPageReader::with_cache(&self.store, disk, self.value_cache.take());
         let record = pages.read(|root, cache| root.record(cache, RecordId { main, sub }))?;
+        self.value_cache = Some(pages.into_cache());
         Ok(record.map(|record| record.view().value.to_vec()))
     }
 

@@ -62,7 +62,7 @@ pub(super) fn of_file(
     last: i64,
     visit: HistoryVisitor<'_>,
 ) -> Result<HistorySummary> {
-    let read = file.for_each_version(last, |version| {
+    let read = file.for_each_version(last, |version, _| {
         if !keys.contains(version.fields.key) {
             return ControlFlow::Continue(());
         }

@@ -12,7 +12,7 @@ use ringd_wire_format::bounded;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-/// A put or a deletion, without its value.
+/// A put or a deletion.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct IndexEntry {
     #[prost(bytes = "vec", tag = "1")]
@@ -36,7 +36,7 @@ pub(crate) struct IndexEntry {
     pub value_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub stored_value_bytes: u64,
-    /// Where a backup's value is in the spool of values.
+    /// Where a backup's value is in the spool of values, or a pair in its file.
     #[prost(uint64, tag = "11")]
     pub offset: u64,
     #[prost(int64, optional, tag = "12")]
@@ -46,6 +46,12 @@ pub(crate) struct IndexEntry {
     pub digest_start: u64,
     #[prost(uint64, tag = "14")]
     pub digest_end: u64,
+    /// The length of the pair in its file.
+    #[prost(uint64, tag = "15")]
+    pub pair_bytes: u64,
+    /// A small value, if all values are to be read.
+    #[prost(bytes = "bytes", optional, tag = "16")]
+    pub value: Option<Bytes>,
 }
 
 /// By key, and then the newest first.
@@ -108,7 +114,7 @@ impl Default for IndexBuilder {
 
 impl IndexBuilder {
     pub(super) fn add(&mut self, entry: IndexEntry) -> Result {
-        self.unsorted_bytes += size_of::<IndexEntry>() + entry.key.len();
+        self.unsorted_bytes += size_of::<IndexEntry>() + entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
         self.unsorted.push(entry);
         if self.unsorted_bytes >= self.sort_bytes_max {
             self.write_run()?;

@@ -4,6 +4,8 @@
 pub(super) const SORT_BYTES_MAX: usize = 48 << 20;
 /// A spool continues in a temporary file after this size.
 pub(super) const SPOOL_MEMORY_BYTES_MAX: usize = 8 << 20;
+/// An index for reading all values has those up to this size, because reading a page for each would cost far more.
+pub(super) const INDEXED_VALUE_BYTES_MAX: usize = 512;
 /// The unit in which an index is read.
 pub(super) const BLOCK_BYTES: usize = 16 << 10;
 /// The keys in one page of a scan, and the bytes that a page with values aims at.

@@ -2,12 +2,14 @@
 
 use super::backup::print_warnings;
 use super::index::{Index, IndexBuilder, IndexEntry};
+use super::limits::INDEXED_VALUE_BYTES_MAX;
 use super::spool::Spool;
-use crate::offline::data_file::{self, DataFile};
+use crate::offline::data_file::{self, DataFile, PairPlace};
 use crate::online::failure::{Failure, Result};
 use crate::progress::Activity;
 use aws_lc_rs::digest::{SHA256, digest};
 use ringd_backup::restore::{KeyVersion, RestorePoint, SourceBackup};
+use ringd_client::Bytes;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
 use ringd_proto::ringdpb::{UsageRequest, UsageResponse};
@@ -23,7 +25,10 @@ pub(crate) enum Detail {
     Sizes,
     /// All but the value.
     Fields,
+    /// The fields, and the values that are asked for.
     Values,
+    /// The same, for a command that asks for all values.
+    AllValues,
     /// The fields, and a digest of the value.
     Digests {
         with_values: bool,
@@ -88,9 +93,11 @@ fn entry_of(version: &KeyVersion, detail: Detail) -> IndexEntry {
     let fields = &version.fields;
     let [digest_start, digest_end] = match detail {
         Detail::Digests { .. } => digest_of(fields.value),
-        Detail::Sizes | Detail::Fields | Detail::Values => ValueDigest::default(),
+        Detail::Sizes | Detail::Fields | Detail::Values | Detail::AllValues => ValueDigest::default(),
     };
+    let has_value = detail == Detail::AllValues && fields.value.len() <= INDEXED_VALUE_BYTES_MAX;
     IndexEntry {
+        value: has_value.then(|| Bytes::copy_from_slice(fields.value)),
         key: fields.key.to_vec(),
         revision: version.revision.main,
         sub: version.revision.sub,
@@ -136,9 +143,13 @@ impl StoredKeys {
                 }
             })
         } else {
-            file.for_each_version(revision, |version| {
+            file.for_each_version(revision, |version, place| {
                 if is_selected(version.fields.key) {
-                    added = builder.add(entry_of(version, detail));
+                    added = builder.add(IndexEntry {
+                        offset: place.offset,
+                        pair_bytes: place.length as u64,
+                        ..entry_of(version, detail)
+                    });
                 }
                 added
                     .as_ref()
@@ -172,15 +183,14 @@ impl StoredKeys {
             if !is_selected(version.fields.key) {
                 return Ok(());
             }
-            let kept = if matches!(detail, Detail::Values | Detail::Digests { with_values: true }) {
-                version.fields.value
-            } else {
-                &[]
-            };
-            let added = values.append(kept).and_then(|offset| {
-                let entry = entry_of(version, detail);
-                builder.add(IndexEntry { offset, ..entry })
-            });
+            let entry = entry_of(version, detail);
+            let is_spooled = entry.value.is_none()
+                && matches!(
+                    detail,
+                    Detail::Values | Detail::AllValues | Detail::Digests { with_values: true }
+                );
+            let offset = values.append(if is_spooled { version.fields.value } else { &[] });
+            let added = offset.and_then(|offset| builder.add(IndexEntry { offset, ..entry }));
             added.map_err(|failure| ringd_backup::Error::Refused(failure.message))
         };
         let progress = Activity::fraction("reading the backup");
@@ -201,17 +211,24 @@ impl StoredKeys {
     }
 
     pub(crate) fn pair(&self, entry: IndexEntry, has_value: bool) -> Result<KeyValue> {
-        let value = match &self.file {
-            _ if !has_value || entry.is_deletion => Vec::new(),
-            Some(file) => (file.value(Revision::new(entry.revision, entry.sub))).map_err(file_failure)?,
-            None => self.values.read(entry.offset, entry.value_bytes as usize)?,
+        let value = match (entry.value, &self.file) {
+            _ if !has_value || entry.is_deletion => Bytes::new(),
+            (Some(value), _) => value,
+            (None, Some(file)) => {
+                let place = PairPlace {
+                    offset: entry.offset,
+                    length: entry.pair_bytes as usize,
+                };
+                (file.value(Revision::new(entry.revision, entry.sub), place)).map_err(file_failure)?
+            }
+            (None, None) => self.values.read(entry.offset, entry.value_bytes as usize)?.into(),
         };
         Ok(KeyValue {
             key: entry.key.into(),
             create_revision: entry.create_revision,
             mod_revision: entry.revision,
             version: entry.version,
-            value: value.into(),
+            value,
             lease: entry.lease,
         })
     }

@@ -81,7 +81,7 @@ impl<'a> Store<'a> {
         let store = PageStore::open(&mut disk, &path, options)?;
         Ok(Store {
             state: read_state(&mut disk, &store)?,
-            pages: RingdBuckets { store, later: None },
+            pages: RingdBuckets::new(store, None),
             disk,
             spool,
         })

@@ -15,6 +15,8 @@ use std::sync::Arc;
 pub struct BucketElement<'a> {
     pub key: &'a [u8],
     pub content: ValueOrBucket<'a>,
+    /// Where the key is in the file. The value follows it.
+    pub offset: u64,
 }
 
 #[derive(Debug)]
@@ -233,7 +235,8 @@ impl CursorStackFrame {
                 Err(reason) => return corrupt(&self.page, reason),
             },
         };
-        Ok(BucketElement { key, content })
+        let offset = self.page.start + bytes_at;
+        Ok(BucketElement { key, content, offset })
     }
 }
 
