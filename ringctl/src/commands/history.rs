@@ -2,7 +2,7 @@
 
 use crate::kubernetes::diff::{ManagedFields, diff};
 use crate::kubernetes::object::{Metadata, last_recorded_time};
-use crate::kubernetes::stored::{self, Documents, StoredValue};
+use crate::kubernetes::stored::{self, Documents};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::Format;
@@ -184,7 +184,7 @@ fn row([revision, time, kind, size, key]: [&str; 5]) -> String {
 
 fn to_row(entry: HistoryEntry<'_>) -> String {
     let mut key = go::quote(entry.key);
-    let object = entry.value.and_then(|value| StoredValue::decode(value).into_object());
+    let object = entry.value.and_then(stored::summary);
     if let Some(object) = object.as_ref().and_then(Metadata::of) {
         key += &format!("  {}", printable(object.kind.as_bytes()));
         if let Some(time) = object.terminating_since {

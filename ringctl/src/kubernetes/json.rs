@@ -1,6 +1,6 @@
 //! Breaks JSON into indented lines. Parsing and printing it instead would reorder keys and round numbers.
 
-use super::limits::VALUE_BYTES_MAX;
+use super::limits::INDENTED_BYTES_MAX;
 use serde::de::IgnoredAny;
 
 /// Returns `None` unless the value is a JSON object or array whose indented form is within the size limit.
@@ -33,7 +33,7 @@ pub(crate) fn indent(value: &[u8]) -> Option<String> {
             depth += usize::from(matches!(letter, '{' | '['));
             is_in_string = letter == '"';
         }
-        if lines.len() > VALUE_BYTES_MAX {
+        if lines.len() > INDENTED_BYTES_MAX {
             return None;
         }
     }

@@ -2,6 +2,8 @@
 
 /// Larger values are not decoded. etcd's default limit for a request is 1.5 MiB.
 pub(super) const VALUE_BYTES_MAX: usize = 16 << 20;
+/// Larger YAML or JSON is not indented, because indentation can make a value a hundred times as large.
+pub(super) const INDENTED_BYTES_MAX: usize = 16 << 20;
 /// The apiserver neither compresses nor inflates a larger value.
 pub(super) const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 /// The nesting depth of protobuf and CBOR. serde_json has the same limit.

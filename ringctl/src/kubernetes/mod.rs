@@ -9,6 +9,7 @@ pub(crate) mod encoding;
 pub(crate) mod json;
 pub(crate) mod keys;
 mod limits;
+mod node;
 pub(crate) mod object;
 mod protobuf;
 pub(crate) mod recovery;

@@ -2,12 +2,12 @@
 
 use super::cbor;
 use super::limits::{DEPTH_MAX, DecodeError, FIELDS_MAX};
+use super::node::{Entry, Node};
 use super::schema::{Field, FieldType, SCHEMA, Shape};
 use super::wire::{WireMessage, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, SecondsFormat};
 use ringd_wire_format::protobuf::{ProtobufError, Value as WireValue};
-use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// The number of unknown fields that are named.
@@ -17,12 +17,21 @@ const UNKNOWN_FIELDS_MAX: usize = 10;
 pub(crate) struct Decoder {
     /// The fields that have a value but are not in the schema, as `MESSAGE field NUMBER`.
     pub unknown_fields: BTreeSet<String>,
+    /// Whether to leave out the JSON and CBOR within the object, such as the sets of its managed fields.
+    skips_raw: bool,
     depth: usize,
     field_count: usize,
 }
 
 impl Decoder {
-    pub(super) fn message(&mut self, name: &str, bytes: &[u8]) -> Result<Map<String, Value>, DecodeError> {
+    pub(super) fn without_raw() -> Decoder {
+        Decoder {
+            skips_raw: true,
+            ..Decoder::default()
+        }
+    }
+
+    pub(super) fn message<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Vec<Entry<'a>>, DecodeError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(DecodeError::TooDeep);
@@ -35,24 +44,24 @@ impl Decoder {
                 self.unknown_fields.insert(format!("{name} field {number}"));
             }
         }
-        let mut object = Map::new();
+        let mut entries = Vec::with_capacity(fields.len().min(stored.0.len()));
         for field in fields {
             match self.field(field, &stored)? {
-                Value::Object(inlined) if field.shape == Shape::Inline => object.extend(inlined),
+                Node::Map(inlined) if field.shape == Shape::Inline => entries.extend(inlined),
                 value if field.omits_zero && is_zero(field, &value) => {}
-                value => drop(object.insert(field.name.to_string(), value)),
+                value => entries.push((field.name.into(), value)),
             }
         }
         self.depth -= 1;
-        Ok(object)
+        Ok(entries)
     }
 
-    fn field(&mut self, field: &Field, stored: &WireMessage) -> Result<Value, DecodeError> {
+    fn field<'a>(&mut self, field: &Field, stored: &WireMessage<'a>) -> Result<Node<'a>, DecodeError> {
         let element = field.element;
         match (field.shape, stored.last(field.number)) {
-            (Shape::One | Shape::Inline, None) if element == FieldType::Bytes => Ok(Value::Null),
+            (Shape::One | Shape::Inline, None) if element == FieldType::Bytes => Ok(Node::Null),
             (Shape::One | Shape::Inline, None) => self.value(element, zero(element)),
-            (Shape::Optional | Shape::List | Shape::Map, None) => Ok(Value::Null),
+            (Shape::Optional | Shape::List | Shape::Map, None) => Ok(Node::Null),
             (Shape::One | Shape::Inline | Shape::Optional, Some(value)) => self.value(element, value),
             (Shape::List, Some(_)) => {
                 let mut list = Vec::new();
@@ -65,47 +74,56 @@ impl Decoder {
                         list.push(self.value(element, value)?);
                     }
                 }
-                Ok(list.into())
+                Ok(Node::List(list))
             }
             (Shape::Map, Some(_)) => {
-                let mut map = Map::new();
+                let mut entries = Vec::new();
                 for entry in stored.all(field.number) {
                     let entry = WireMessage::parse(entry.bytes()?)?;
                     let value = self.value(element, entry.last(2).unwrap_or(zero(element)))?;
-                    map.insert(entry.text(1)?, value);
+                    entries.push((entry.text(1)?, value));
                 }
-                Ok(map.into())
+                Ok(Node::map(entries))
             }
         }
     }
 
-    fn value(&mut self, element: FieldType, value: WireValue) -> Result<Value, DecodeError> {
+    fn value<'a>(&mut self, element: FieldType, value: WireValue<'a>) -> Result<Node<'a>, DecodeError> {
         self.field_count += 1;
         if self.field_count > FIELDS_MAX {
             return Err(DecodeError::TooManyFields);
         }
         let wrapper = || WireMessage::parse(value.bytes()?);
         Ok(match element {
-            FieldType::Bool => (value.number()? != 0).into(),
-            FieldType::Int32 => (value.number()? as i32).into(),
-            FieldType::Int64 => (value.number()? as i64).into(),
-            FieldType::String => text(value)?.into(),
-            FieldType::Bytes => BASE64_STANDARD.encode(value.bytes()?).into(),
-            FieldType::Message(name) => self.message(name, value.bytes()?)?.into(),
-            FieldType::Time | FieldType::MicroTime if value.bytes()?.is_empty() => Value::Null,
-            FieldType::Strings => wrapper()?.all(1).map(text).collect::<Result<_, _>>()?,
-            FieldType::Time => time(&wrapper()?, SecondsFormat::Secs)?.into(),
-            FieldType::MicroTime => time(&wrapper()?, SecondsFormat::Micros)?.into(),
-            FieldType::Quantity => text(wrapper()?.last(1).unwrap_or(WireValue::Bytes(b"0")))?.into(),
+            FieldType::Bool => Node::Bool(value.number()? != 0),
+            FieldType::Int32 => Node::Number((value.number()? as i32).into()),
+            FieldType::Int64 => Node::Number((value.number()? as i64).into()),
+            FieldType::String => Node::String(text(value)?),
+            FieldType::Bytes => Node::String(BASE64_STANDARD.encode(value.bytes()?).into()),
+            FieldType::Message(name) => Node::map(self.message(name, value.bytes()?)?),
+            FieldType::Time | FieldType::MicroTime if value.bytes()?.is_empty() => Node::Null,
+            FieldType::Strings => {
+                let strings = wrapper()?;
+                Node::List(
+                    strings
+                        .all(1)
+                        .map(|item| text(item).map(Node::String))
+                        .collect::<Result<_, _>>()?,
+                )
+            }
+            FieldType::Time => Node::String(time(&wrapper()?, SecondsFormat::Secs)?.into()),
+            FieldType::MicroTime => Node::String(time(&wrapper()?, SecondsFormat::Micros)?.into()),
+            FieldType::Quantity => Node::String(text(wrapper()?.last(1).unwrap_or(WireValue::Bytes(b"0")))?),
             FieldType::IntOrString => match wrapper()? {
-                number if number.integer(1)? == 0 => (number.integer(2)? as i32).into(),
-                string => string.text(3)?.into(),
+                number if number.integer(1)? == 0 => Node::Number((number.integer(2)? as i32).into()),
+                string => Node::String(string.text(3)?),
             },
+            FieldType::Raw if self.skips_raw => Node::Null,
             FieldType::Raw => match wrapper()?.bytes(1)? {
-                [] => Value::Null,
+                [] => Node::Null,
                 // JSON starts with ASCII, and a CBOR map or tag does not.
-                raw @ [0x80..=0xff, ..] => cbor::decode(raw)?,
-                raw => serde_json::from_slice(raw)?,
+                raw @ [0x80..=0xff, ..] => cbor::decode(raw)?.into(),
+                raw => Node::from_json(raw)?,
             },
         })
     }
@@ -120,8 +138,15 @@ fn zero(element: FieldType) -> WireValue<'static> {
 }
 
 /// Whether Go's value is the zero value of its type. A pointer to a zero value is not.
-fn is_zero(field: &Field, value: &Value) -> bool {
-    value.is_null() || (field.shape == Shape::One && (*value == false || *value == 0 || *value == ""))
+fn is_zero(field: &Field, value: &Node) -> bool {
+    match value {
+        Node::Null => true,
+        _ if field.shape != Shape::One => false,
+        Node::Bool(value) => !value,
+        Node::Number(number) => number.as_i64() == Some(0),
+        Node::String(text) => text.is_empty(),
+        Node::List(_) | Node::Map(_) => false,
+    }
 }
 
 fn time(stored: &WireMessage, precision: SecondsFormat) -> Result<String, DecodeError> {

@@ -4,7 +4,7 @@
 //! * `message NAME` starts a message.
 //! * `NUMBER JSON_NAME SHAPE TYPE [omit]` is a field of that message. With `omit`, JSON leaves out its zero value.
 
-use std::collections::HashMap;
+use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
 
 /// The message of every object's `metadata`.
@@ -15,8 +15,9 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(incl
 #[derive(Default)]
 pub(crate) struct Schema {
     /// The name of the message for each API version and kind.
-    kinds: HashMap<(&'static str, &'static str), &'static str>,
-    messages: HashMap<&'static str, Vec<Field>>,
+    kinds: FxHashMap<(&'static str, &'static str), &'static str>,
+    /// The fields of each are sorted by name.
+    messages: FxHashMap<&'static str, Vec<Field>>,
 }
 
 pub(crate) struct Field {
@@ -76,11 +77,14 @@ impl Schema {
                 _ => unreachable!("invalid line in schema.txt: {line}"),
             }
         }
+        for fields in schema.messages.values_mut() {
+            fields.sort_by_key(|field| field.name);
+        }
         schema
     }
 
-    pub(super) fn message_of<'a>(&'a self, api_version: &'a str, kind: &'a str) -> Option<&'a str> {
-        let kinds: &HashMap<(&str, &str), &str> = &self.kinds;
+    pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<&'static str> {
+        let kinds: &FxHashMap<(&str, &str), &'static str> = &self.kinds;
         kinds.get(&(api_version, kind)).copied()
     }
 

@@ -1,12 +1,13 @@
 //! Recognizes and decodes the forms in which the apiserver stores an object, and prints them as YAML documents.
 
 use super::limits::{DecodeError, VALUE_BYTES_MAX};
+use super::node::Node;
 use super::schema::{OBJECT_META, SCHEMA};
 use super::wire::WireMessage;
 use super::{cbor, compression, protobuf, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd_keys::printable;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Precedes a `runtime.Unknown`, the envelope of a protobuf object.
@@ -15,15 +16,26 @@ const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
 const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 /// The part of an encrypted value that is searched for the name of its key.
 const ENCRYPTED_HEADER_BYTES_MAX: usize = 256;
+/// The fields of a [`summary`], at any depth.
+const SUMMARY_NAMES: [&str; 8] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "kind",
+    "managedFields",
+    "metadata",
+    "time",
+    "uid",
+];
 
-pub(crate) enum StoredValue {
+pub(crate) enum StoredValue<Tree = Value> {
     Object {
-        object: Value,
+        object: Tree,
         /// The protobuf fields that the object lacks, because the schema does not have them.
         unknown_fields: BTreeSet<String>,
     },
     /// A protobuf object whose type is not in the schema, with only `apiVersion`, `kind` and `metadata`.
-    UnknownType(Value),
+    UnknownType(Tree),
     /// Describes the provider and the key.
     Encrypted(String),
     /// Starts like a protobuf, CBOR or compressed object, but is not one.
@@ -32,26 +44,62 @@ pub(crate) enum StoredValue {
     Other,
 }
 
+/// How much of an object is decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Whole,
+    /// At least `apiVersion`, `kind` and `metadata`, without the sets of the managed fields.
+    Metadata,
+}
+
+/// Decodes a value, and passes it to `read`.
+fn decode<T>(bytes: &[u8], extent: Extent, read: impl FnOnce(StoredValue<Node<'_>>) -> T) -> T {
+    if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
+        return read(StoredValue::Encrypted(describe_encryption(rest)));
+    }
+    let bytes = match compression::unframe(bytes) {
+        Ok(bytes) => bytes,
+        Err(error) => return read(StoredValue::Malformed(error)),
+    };
+    let bytes = &bytes[..];
+    let decoded = if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
+        check_size(bytes).and_then(|()| decode_envelope(envelope, extent))
+    } else if bytes.starts_with(cbor::PREFIX) {
+        check_size(bytes)
+            .and_then(|()| cbor::decode(bytes))
+            .map(|object| from_json(object.into()))
+    } else if bytes.trim_ascii_start().starts_with(b"{") && check_size(bytes).is_ok() {
+        Ok(Node::from_json(bytes).map_or(StoredValue::Other, from_json))
+    } else {
+        Ok(StoredValue::Other)
+    };
+    read(decoded.unwrap_or_else(StoredValue::Malformed))
+}
+
+/// An object with only its `kind` and those parts of its `metadata` that tell its identity and its times. The rest of a
+/// protobuf object is not checked.
+pub(crate) fn summary(bytes: &[u8]) -> Option<Value> {
+    decode(bytes, Extent::Metadata, |stored| {
+        let (StoredValue::Object { mut object, .. } | StoredValue::UnknownType(mut object)) = stored else {
+            return None;
+        };
+        object.retain(&SUMMARY_NAMES);
+        Some(object.into())
+    })
+}
+
 impl StoredValue {
     pub(crate) fn decode(bytes: &[u8]) -> StoredValue {
-        if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
-            return StoredValue::Encrypted(describe_encryption(rest));
-        }
-        let bytes = match compression::unframe(bytes) {
-            Ok(bytes) => bytes,
-            Err(error) => return StoredValue::Malformed(error),
-        };
-        let bytes = &bytes[..];
-        let decoded = if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
-            check_size(bytes).and_then(|()| decode_envelope(envelope))
-        } else if bytes.starts_with(cbor::PREFIX) {
-            check_size(bytes).and_then(|()| cbor::decode(bytes)).map(from_json)
-        } else if bytes.trim_ascii_start().starts_with(b"{") && check_size(bytes).is_ok() {
-            Ok(serde_json::from_slice(bytes).map_or(StoredValue::Other, from_json))
-        } else {
-            Ok(StoredValue::Other)
-        };
-        decoded.unwrap_or_else(StoredValue::Malformed)
+        decode(bytes, Extent::Whole, |stored| match stored {
+            StoredValue::Object { object, unknown_fields } => StoredValue::Object {
+                object: object.into(),
+                unknown_fields,
+            },
+            StoredValue::UnknownType(known) => StoredValue::UnknownType(known.into()),
+            StoredValue::Encrypted(how) => StoredValue::Encrypted(how),
+            StoredValue::Malformed(error) => StoredValue::Malformed(error),
+            StoredValue::Other => StoredValue::Other,
+        })
     }
 
     /// The object, or as much of it as is known.
@@ -69,8 +117,8 @@ fn check_size(bytes: &[u8]) -> Result<(), DecodeError> {
         .ok_or(DecodeError::TooLarge)
 }
 
-fn from_json(object: Value) -> StoredValue {
-    if !(object["apiVersion"].is_string() && object["kind"].is_string()) {
+fn from_json(object: Node<'_>) -> StoredValue<Node<'_>> {
+    if object.text("apiVersion").is_none() || object.text("kind").is_none() {
         return StoredValue::Other;
     }
     let unknown_fields = BTreeSet::new();
@@ -96,22 +144,34 @@ pub(super) fn kms_key_id(bytes: &[u8]) -> Option<String> {
     Some(printable(WireMessage::parse(encrypted_object).ok()?.bytes(2).ok()?))
 }
 
-fn decode_envelope(envelope: &[u8]) -> Result<StoredValue, DecodeError> {
+fn decode_envelope(envelope: &[u8], extent: Extent) -> Result<StoredValue<Node<'_>>, DecodeError> {
     let envelope = WireMessage::parse(envelope)?;
     let (type_meta, raw) = (WireMessage::parse(envelope.bytes(1)?)?, envelope.bytes(2)?);
     let (api_version, kind) = (type_meta.text(1)?, type_meta.text(2)?);
-    let mut decoder = protobuf::Decoder::default();
-    let Some(message) = SCHEMA.message_of(&api_version, &kind) else {
-        // By convention, every object has its metadata in field 1.
-        let metadata = WireMessage::parse(raw).and_then(|fields| decoder.message(OBJECT_META, fields.bytes(1)?));
-        let known = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata.ok()});
-        return Ok(StoredValue::UnknownType(known));
+    let message = SCHEMA
+        .message_of(&api_version, &kind)
+        .filter(|_| extent == Extent::Whole);
+    let mut decoder = match extent {
+        Extent::Whole => protobuf::Decoder::default(),
+        Extent::Metadata => protobuf::Decoder::without_raw(),
     };
-    let mut object = decoder.message(message, raw)?;
-    object.insert("apiVersion".to_string(), api_version.into());
-    object.insert("kind".to_string(), kind.into());
+    let mut entries = match message {
+        Some(message) => decoder.message(message, raw)?,
+        None => {
+            // By convention, every object has its metadata in field 1.
+            let metadata = WireMessage::parse(raw).and_then(|fields| decoder.message(OBJECT_META, fields.bytes(1)?));
+            vec![("metadata".into(), metadata.map_or(Node::Null, Node::map))]
+        }
+    };
+    entries.extend([
+        ("apiVersion".into(), Node::String(api_version)),
+        ("kind".into(), Node::String(kind)),
+    ]);
+    if message.is_none() {
+        return Ok(StoredValue::UnknownType(Node::map(entries)));
+    }
     Ok(StoredValue::Object {
-        object: object.into(),
+        object: Node::map(entries),
         unknown_fields: decoder.unknown_fields,
     })
 }
@@ -127,7 +187,7 @@ pub(crate) struct Documents {
 impl Documents {
     /// Adds a document that starts with a comment on `key`. Without a value, it has only that comment.
     pub(crate) fn push(&mut self, key: &[u8], details: &str, value: Option<&[u8]>) {
-        self.text += &format!("---\n# {}: {details}\n", printable(key));
+        self.text.extend(["---\n# ", &printable(key), ": ", details, "\n"]);
         if let Some(value) = value {
             let (body, is_complete) = render(value);
             self.text += &body;
@@ -146,8 +206,12 @@ pub(crate) fn warn_of_incomplete(count: usize) {
 /// Returns a value as YAML, and whether that shows all of it. An object that cannot be decoded becomes a comment, so
 /// that kubectl never applies a part of it.
 pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
+    decode(bytes, Extent::Whole, |stored| render_decoded(bytes, stored))
+}
+
+fn render_decoded(bytes: &[u8], stored: StoredValue<Node<'_>>) -> (String, bool) {
     let comment = |text: String| (format!("# {text} ({} bytes)\n", bytes.len()), false);
-    match StoredValue::decode(bytes) {
+    match stored {
         StoredValue::Object {
             mut object,
             unknown_fields,
@@ -155,11 +219,13 @@ pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
             let conversion = served::convert(&mut object).map(|stored| format!("# converted from {stored}\n"));
             let omissions = (unknown_fields.iter()).map(|field| format!("# omitted: unknown {field}\n"));
             let notes = conversion.into_iter().chain(omissions);
-            let text = notes.collect::<String>() + &yaml::to_string(&object);
+            let mut text = String::with_capacity(2 * bytes.len());
+            text.extend(notes);
+            yaml::write(&mut text, &object);
             (text, unknown_fields.is_empty())
         }
         StoredValue::UnknownType(known) => {
-            let name = |field: &str| printable(known[field].as_str().unwrap_or_default().as_bytes());
+            let name = |field: &str| printable(known.text(field).unwrap_or_default().as_bytes());
             comment(format!("unknown type {} {}", name("apiVersion"), name("kind")))
         }
         StoredValue::Encrypted(how) => comment(format!("encrypted with {how}")),
@@ -167,7 +233,14 @@ pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
         StoredValue::Other => {
             let bytes = compression::unframe(bytes).unwrap_or(bytes.into());
             match str::from_utf8(&bytes) {
-                Ok(text) => (yaml::to_string(&json!({ "value": text })), true),
+                Ok(value) => {
+                    let mut text = String::new();
+                    yaml::write(
+                        &mut text,
+                        &Node::Map(vec![("value".into(), Node::String(value.into()))]),
+                    );
+                    (text, true)
+                }
                 Err(_) => (format!("value: !!binary {}\n", BASE64_STANDARD.encode(&bytes)), true),
             }
         }
@@ -178,6 +251,7 @@ pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
 mod tests {
     use super::*;
     use prost::encoding::{WireType, encode_key, encode_varint};
+    use serde_json::json;
 
     fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
         let mut encoded = Vec::new();
@@ -217,6 +291,45 @@ mod tests {
         check(&b"{\"a\":".repeat(100_000), "value: '{\"a\":{");
         check(b"{\"b\": 1.10, \"a\": 2}", "value: '{\"b\": 1.10, \"a\": 2}'\n");
         check(b"\xff\x00", "value: !!binary /wA=\n");
+    }
+
+    #[test]
+    fn deep_object_is_printed_whole_without_indentation() {
+        let spec = format!(
+            "{}[{}\"a, b\"]{}",
+            r#"{"a": "#.repeat(120),
+            "1, ".repeat(400_000),
+            "}".repeat(120)
+        );
+        let (text, is_complete) = render(format!(r#"{{"apiVersion": "v1", "kind": "A", "spec": {spec}}}"#).as_bytes());
+        assert!(
+            is_complete && text == format!("apiVersion: \"v1\"\nkind: \"A\"\nspec: {spec}\n"),
+            "{text:.200}"
+        );
+    }
+
+    #[test]
+    fn summary_has_the_identity_and_the_times_of_the_whole_object() {
+        let time = |seconds: u8| [8, seconds];
+        let entry = [field(4, time(9)), field(7, field(1, r#"{"f:data": {}}"#))].concat();
+        let metadata = [field(5, "id"), field(8, time(1)), field(9, time(5)), field(17, entry)].concat();
+        let raw = [field(1, metadata), field(2, field(1, "name"))].concat();
+        let type_meta = [field(1, "v1"), field(2, "ConfigMap")].concat();
+        let protobuf = [b"k8s\0".to_vec(), field(1, type_meta), field(2, raw)].concat();
+        let json = StoredValue::decode(&protobuf).into_object().unwrap().to_string();
+        let at = |second| format!("1970-01-01T00:00:0{second}Z");
+        let metadata = json!({
+            "uid": "id",
+            "creationTimestamp": at(1),
+            "deletionTimestamp": at(5),
+            "managedFields": [{"time": at(9)}],
+        });
+        for stored in [&protobuf[..], json.as_bytes()] {
+            assert_eq!(
+                summary(stored),
+                Some(json!({"kind": "ConfigMap", "metadata": metadata}))
+            );
+        }
     }
 
     #[test]

@@ -2,13 +2,17 @@
 
 use super::limits::{DecodeError, FIELDS_MAX};
 use ringd_wire_format::protobuf::{Fields, Value as WireValue};
+use std::borrow::Cow;
+
+/// Most messages have no more fields than this.
+const TYPICAL_FIELDS: usize = 16;
 
 /// The numbers and values of a message's fields, in their stored order.
 pub(crate) struct WireMessage<'a>(pub Vec<(u64, WireValue<'a>)>);
 
 impl<'a> WireMessage<'a> {
     pub(super) fn parse(message: &'a [u8]) -> Result<WireMessage<'a>, DecodeError> {
-        let mut fields = Vec::new();
+        let mut fields = Vec::with_capacity(message.len().div_ceil(2).min(TYPICAL_FIELDS));
         for field in Fields::of(message) {
             if fields.len() == FIELDS_MAX {
                 return Err(DecodeError::TooManyFields);
@@ -37,12 +41,12 @@ impl<'a> WireMessage<'a> {
         self.last(number).map_or(Ok(&[]), |value| Ok(value.bytes()?))
     }
 
-    pub(super) fn text(&self, number: u32) -> Result<String, DecodeError> {
+    pub(super) fn text(&self, number: u32) -> Result<Cow<'a, str>, DecodeError> {
         text(WireValue::Bytes(self.bytes(number)?))
     }
 }
 
 /// Like Go's JSON encoder, this replaces invalid UTF-8.
-pub(super) fn text(value: WireValue) -> Result<String, DecodeError> {
-    Ok(String::from_utf8_lossy(value.bytes()?).into_owned())
+pub(super) fn text(value: WireValue<'_>) -> Result<Cow<'_, str>, DecodeError> {
+    Ok(String::from_utf8_lossy(value.bytes()?))
 }
