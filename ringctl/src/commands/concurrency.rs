@@ -5,7 +5,7 @@
 
 use crate::online::failure::{Failure, Result, describe};
 use crate::online::invocation::Invocation;
-use crate::online::print::Printer;
+use crate::online::print::{Printer, RangePrinter};
 use crate::online::terminal::StopSignals;
 use crate::online::{exec, log};
 use ringd_client::proto::{RangeRequest, RangeResponse};
@@ -110,7 +110,7 @@ impl LockOrElectSession {
         if held.kvs.is_empty() {
             return Err(Failure::error("lock lost on init"));
         }
-        self.printer.print(&held)?;
+        RangePrinter::new(self.printer)?.print(&held)?;
         self.wait_for_signal("session expired").await?;
         unless_stopped(&mut self.signals, guard.unlock()).await
     }
@@ -119,7 +119,8 @@ impl LockOrElectSession {
         let campaign = self.session.campaign(name.clone(), proposal.clone());
         let leadership = unless_stopped(&mut self.signals, campaign).await?;
         let key = RangeRequest::key(Bytes::copy_from_slice(leadership.key()));
-        (self.printer).print(&unless_stopped(&mut self.signals, self.client.call(key)).await?)?;
+        let leader = unless_stopped(&mut self.signals, self.client.call(key)).await?;
+        RangePrinter::new(self.printer)?.print(&leader)?;
         self.wait_for_signal("elect: session expired").await?;
         unless_stopped(&mut self.signals, leadership.resign()).await
     }
@@ -163,7 +164,7 @@ async fn observe(invocation: &Invocation, name: &Bytes) -> Result {
             () = signals.received() => return Ok(()),
         };
         match leader {
-            Some(Ok(leader)) => printer.print(&RangeResponse {
+            Some(Ok(leader)) => RangePrinter::new(printer)?.print(&RangeResponse {
                 header: leader.header,
                 kvs: leader.kv.into_iter().collect(),
                 ..RangeResponse::default()

@@ -3,10 +3,10 @@
 use super::within;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use crate::online::print::{Format, Printer};
+use crate::online::print::{Format, Printer, RangePrinter};
 use crate::online::{go, terminal};
 use crate::program::Program;
-use crate::source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags};
+use crate::source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags, Spool};
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{
@@ -137,20 +137,51 @@ impl GetCommand {
             request.revision = revision;
         }
         let (client, printer) = invocation.connect().await?;
-        let response = match self.get.stream {
-            true => {
-                within(
-                    Some(invocation.globals.command_timeout),
-                    collect_stream(&client, &request),
-                )
-                .await?
-            }
-            false => client.call(request).await?,
-        };
-        self.get.configure(printer)?.print(&response)
+        if self.get.stream {
+            return self.print_streamed(invocation, &client, &request, printer).await;
+        }
+        let response = client.call(request).await?;
+        RangePrinter::new(self.get.configure(printer)?)?.print(&response)
     }
 
-    /// Prints the formats that have no envelope in parts, so that a whole snapshot need not fit in memory.
+    /// The header is in the last chunk, but is printed first, so the text of the pairs waits in a spool. A stream that
+    /// fails thus prints nothing, and a slow reader of the output does not count against the timeout.
+    async fn print_streamed(
+        &self,
+        invocation: &Invocation,
+        client: &Client,
+        request: &RangeRequest,
+        printer: Printer,
+    ) -> Result {
+        let mut printer = RangePrinter::new(self.get.configure(printer)?)?;
+        let mut spool = Spool::default();
+        let mut parts = Vec::new();
+        let mut totals = RangeResponse::default();
+        let read = async {
+            let method = Method::read("/etcdserverpb.KV/RangeStream");
+            let mut chunks = client.server_stream::<_, RangeStreamResponse>(method, request).await?;
+            while let Some(chunk) = chunks.next().await {
+                let chunk = chunk?.range_response.unwrap_or_default();
+                totals.header = chunk.header.or(totals.header);
+                totals.more |= chunk.more;
+                totals.count = totals.count.max(chunk.count);
+                printer.format_pairs(&chunk.kvs, |text| {
+                    // Like etcdctl, this must work on a host without space for temporary files.
+                    parts.push(spool.append(&text).map(|offset| (offset, text.len())).map_err(|_| text));
+                    Ok(())
+                })?;
+            }
+            Ok::<_, Failure>(())
+        };
+        within(Some(invocation.globals.command_timeout), read).await?;
+        printer.print_start(&totals)?;
+        for part in parts {
+            terminal::write(part.map_or_else(Ok, |(offset, length)| spool.read(offset, length))?)?;
+        }
+        printer.print_end(&totals)
+    }
+
+    /// Prints the keys in parts, so that a whole snapshot need not fit in memory.
     async fn print_stored(
         &self,
         source: Source,
@@ -158,25 +189,32 @@ impl GetCommand {
         mut request: RangeRequest,
         printer: Printer,
     ) -> Result {
-        let printer = self.get.configure(printer)?;
+        let mut printer = RangePrinter::new(self.get.configure(printer)?)?;
         if request.key.is_empty() {
             return Err(Failure::error("key is not provided"));
         }
         let needs_values = !(request.keys_only || request.count_only) || request.sort_target() == SortTarget::Value;
-        let detail = if needs_values { Detail::Values } else { Detail::Fields };
+        let detail = if needs_values {
+            Detail::AllValues
+        } else {
+            Detail::Fields
+        };
         let keyspace = source.keyspace(point, &request, detail).await?;
-        let (Keyspace::Stored(stored), Format::Simple | Format::Yaml) = (&keyspace, printer.format) else {
+        let Keyspace::Stored(stored) = &keyspace else {
             return printer.print(&keyspace.range(request).await?);
         };
+        let mut part = stored.range(&request, PAGE_BYTES)?;
+        let count = part.count;
+        printer.print_start(&part)?;
         loop {
-            let part = stored.range(&request, PAGE_BYTES)?;
-            printer.print(&part)?;
-            let count = part.kvs.len() as i64;
-            let Some(last) = part.kvs.last().filter(|_| part.more && count != request.limit) else {
-                return Ok(());
+            printer.format_pairs(&part.kvs, terminal::write)?;
+            let printed = part.kvs.len() as i64;
+            let Some(last) = part.kvs.last().filter(|_| part.more && printed != request.limit) else {
+                return printer.print_end(&RangeResponse { count, ..part });
             };
             request.key = [&last.key[..], b"\0"].concat().into();
-            request.limit = request.limit.saturating_sub(count).max(0);
+            request.limit = request.limit.saturating_sub(printed).max(0);
+            part = stored.range(&request, PAGE_BYTES)?;
         }
     }
 }
@@ -249,21 +287,6 @@ impl Get {
         let is_natural = (order, target) == (SortOrder::Ascend, SortTarget::Key);
         Ok((if is_natural { SortOrder::None } else { order }, target))
     }
-}
-
-/// Merges the chunks of a RangeStream into one response.
-async fn collect_stream(client: &Client, request: &RangeRequest) -> Result<RangeResponse> {
-    let method = Method::read("/etcdserverpb.KV/RangeStream");
-    let mut chunks = client.server_stream::<_, RangeStreamResponse>(method, request).await?;
-    let mut merged = RangeResponse::default();
-    while let Some(chunk) = chunks.next().await {
-        let chunk = chunk?.range_response.unwrap_or_default();
-        merged.header = chunk.header.or(merged.header);
-        merged.kvs.extend(chunk.kvs);
-        merged.more |= chunk.more;
-        merged.count = merged.count.max(chunk.count);
-    }
-    Ok(merged)
 }
 
 impl Put {

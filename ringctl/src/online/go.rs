@@ -7,8 +7,12 @@ use std::time::Duration;
 
 /// Formats like `%q`.
 pub(crate) fn quote(bytes: impl AsRef<[u8]>) -> String {
-    let mut quoted = String::new();
-    for character in ringd_rpc::grpc::quote(bytes.as_ref()).chars() {
+    let text = ringd_rpc::grpc::quote(bytes.as_ref());
+    if text.is_ascii() {
+        return text;
+    }
+    let mut quoted = String::with_capacity(text.len());
+    for character in text.chars() {
         match u32::from(character) {
             _ if character.is_ascii() || is_printable(character) => quoted.push(character),
             code @ ..=0xffff => quoted += &format!("\\u{code:04x}"),

@@ -4,9 +4,15 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd_client::Bytes;
 use ringd_client::proto::ResponseHeader;
+use std::fmt::Write;
 
 pub(crate) trait Json {
     fn to_json(&self) -> String;
+
+    /// The values that every key has override this, to save an allocation.
+    fn append_json(&self, text: &mut String) {
+        text.push_str(&self.to_json());
+    }
 
     /// Whether `omitempty` omits the value.
     fn is_zero(&self) -> bool {
@@ -20,6 +26,10 @@ pub(crate) struct JsonObjectBuilder(String);
 impl JsonObjectBuilder {
     pub(super) fn new() -> JsonObjectBuilder {
         JsonObjectBuilder::default()
+    }
+
+    pub(super) fn with_capacity(bytes: usize) -> JsonObjectBuilder {
+        JsonObjectBuilder(String::with_capacity(bytes))
     }
 
     pub(super) fn with_header(header: &Option<ResponseHeader>) -> JsonObjectBuilder {
@@ -36,7 +46,8 @@ impl JsonObjectBuilder {
 
     pub(super) fn field(mut self, name: &str, value: &(impl Json + ?Sized)) -> JsonObjectBuilder {
         let separator = if self.0.is_empty() { "" } else { "," };
-        self.0.extend([separator, "\"", name, "\":", &value.to_json()]);
+        self.0.extend([separator, "\"", name, "\":"]);
+        value.append_json(&mut self.0);
         self
     }
 
@@ -45,8 +56,13 @@ impl JsonObjectBuilder {
         if value.is_zero() { self } else { self.field(name, value) }
     }
 
+    /// The fields without the braces.
+    pub(super) fn fields(&self) -> &str {
+        &self.0
+    }
+
     pub(super) fn finish(&self) -> String {
-        format!("{{{}}}", self.0)
+        ["{", &self.0, "}"].concat()
     }
 }
 
@@ -82,6 +98,10 @@ macro_rules! scalars {
                 self.to_string()
             }
 
+            fn append_json(&self, text: &mut String) {
+                let _ = write!(text, "{self}");
+            }
+
             fn is_zero(&self) -> bool {
                 *self == <$scalar>::default()
             }
@@ -115,7 +135,15 @@ impl Json for String {
 
 impl Json for Bytes {
     fn to_json(&self) -> String {
-        format!("\"{}\"", BASE64_STANDARD.encode(self))
+        let mut text = String::new();
+        self.append_json(&mut text);
+        text
+    }
+
+    fn append_json(&self, text: &mut String) {
+        text.push('"');
+        BASE64_STANDARD.encode_string(self, text);
+        text.push('"');
     }
 
     fn is_zero(&self) -> bool {

@@ -182,7 +182,13 @@ pub(super) fn decode_message(encoded: &[u8]) -> String {
 
 /// Text in double quotes with escapes, as Go's `%q` prints it.
 pub fn quote(bytes: &[u8]) -> String {
-    let mut out = String::from("\"");
+    let mut out = String::with_capacity(bytes.len() + 2);
+    out.push('"');
+    // `write!` is several times slower, and most of a binary value is escaped.
+    let escape = |out: &mut String, byte: u8| {
+        out.push_str("\\x");
+        out.extend([byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
+    };
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
@@ -194,9 +200,7 @@ pub fn quote(bytes: &[u8]) -> String {
                 '\r' => out.push_str("\\r"),
                 '\t' => out.push_str("\\t"),
                 '\x0b' => out.push_str("\\v"),
-                '\0'..=' ' | '\x7f' if character != ' ' => {
-                    let _ = write!(out, "\\x{:02x}", character as u32);
-                }
+                '\0'..=' ' | '\x7f' if character != ' ' => escape(&mut out, character as u8),
                 '\u{80}'..='\u{a0}' | '\u{ad}' => {
                     let _ = write!(out, "\\u{:04x}", character as u32);
                 }
@@ -204,7 +208,7 @@ pub fn quote(bytes: &[u8]) -> String {
             }
         }
         for byte in chunk.invalid() {
-            let _ = write!(out, "\\x{byte:02x}");
+            escape(&mut out, *byte);
         }
     }
     out.push('"');

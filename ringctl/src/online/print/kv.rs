@@ -1,4 +1,4 @@
-//! The output of `get`, `put`, `del`, `txn` and `watch`.
+//! The output of `put`, `del`, `txn` and `watch`.
 
 use super::Output;
 use super::text::TextOutputBuffer;
@@ -7,13 +7,12 @@ use crate::online::json::{Json, JsonObjectBuilder};
 use prost::Message;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::response_op::Response;
-use ringd_client::proto::{
-    DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, TxnResponse, WatchResponse,
-};
+use ringd_client::proto::{DeleteRangeResponse, Event, KeyValue, PutResponse, TxnResponse, WatchResponse};
 
 impl Json for KeyValue {
     fn to_json(&self) -> String {
-        (JsonObjectBuilder::new().optional("key", &self.key))
+        let capacity = (self.key.len() + self.value.len()) * 4 / 3 + 160;
+        (JsonObjectBuilder::with_capacity(capacity).optional("key", &self.key))
             .optional("create_revision", &self.create_revision)
             .optional("mod_revision", &self.mod_revision)
             .optional("version", &self.version)
@@ -38,39 +37,8 @@ impl Json for dyn Output + '_ {
     }
 }
 
-impl Output for RangeResponse {
-    fn simple(&self, text: &mut TextOutputBuffer) {
-        self.kvs.iter().for_each(|kv| text.key_value(kv));
-    }
-
-    fn json(&self, _: bool) -> String {
-        (JsonObjectBuilder::with_header(&self.header).optional("kvs", &self.kvs))
-            .optional("more", &self.more)
-            .optional("count", &self.count)
-            .finish()
-    }
-
-    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
-        text.header(&self.header);
-        self.kvs.iter().for_each(|kv| text.key_value_fields("", kv));
-        text.field("More", self.more);
-        text.field("Count", self.count);
-        Some(())
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
-    }
-
-    fn yaml(&self) -> Option<Documents> {
-        let mut documents = Documents::default();
-        self.kvs.iter().for_each(|kv| push_document(&mut documents, "", kv));
-        Some(documents)
-    }
-}
-
 /// An empty value is left out, because `--keys-only` and deletions give one too.
-fn push_document(documents: &mut Documents, label: &str, kv: &KeyValue) {
+pub(super) fn push_document(documents: &mut Documents, label: &str, kv: &KeyValue) {
     let value = Some(&kv.value[..]).filter(|value| !value.is_empty());
     documents.push(&kv.key, &format!("{label}revision {}", kv.mod_revision), value);
 }

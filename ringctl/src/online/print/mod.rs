@@ -7,12 +7,14 @@ mod kv;
 mod lease;
 mod maintenance;
 mod member;
+mod range;
 mod text;
 
 pub(crate) use auth::{RolePermissions, UserRoles};
 pub(crate) use lease::LeaseDetails;
 pub(crate) use maintenance::{DowngradeResult, EndpointHash, EndpointHealth, EndpointStatus};
 pub(crate) use member::{MemberList, MembershipChange, startup_settings};
+pub(crate) use range::RangePrinter;
 
 use super::failure::{Failure, Result};
 use super::json::JsonObjectBuilder;
@@ -106,11 +108,13 @@ impl Printer {
                 documents.text.into_bytes()
             }),
         };
-        terminal::write(bytes.ok_or_else(|| {
-            let name = FORMATS.iter().find(|(_, format)| *format == self.format);
-            let name = name.map_or("", |(name, _)| name);
-            Failure::bad_feature(format!("{name} not supported as output format"))
-        })?)
+        terminal::write(bytes.ok_or_else(|| self.unsupported())?)
+    }
+
+    fn unsupported(&self) -> Failure {
+        let name = FORMATS.iter().find(|(_, format)| *format == self.format);
+        let name = name.map_or("", |(name, _)| name);
+        Failure::bad_feature(format!("{name} not supported as output format"))
     }
 }
 

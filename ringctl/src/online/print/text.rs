@@ -3,6 +3,7 @@
 use crate::online::go;
 use ringd_client::proto::{KeyValue, ResponseHeader};
 use std::fmt::Display;
+use std::io::Write;
 
 pub(crate) struct TextOutputBuffer {
     bytes: Vec<u8>,
@@ -23,6 +24,10 @@ impl TextOutputBuffer {
         self.bytes
     }
 
+    pub(super) fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
     pub(super) fn push(&mut self, bytes: impl AsRef<[u8]>) -> &mut TextOutputBuffer {
         self.bytes.extend_from_slice(bytes.as_ref());
         self
@@ -36,17 +41,26 @@ impl TextOutputBuffer {
     pub(super) fn key_value(&mut self, kv: &KeyValue) {
         for bytes in [&kv.key, &kv.value].into_iter().skip(self.is_value_only.into()) {
             match self.is_hex {
-                true => self.line(bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>()),
+                true => {
+                    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+                    self.bytes.extend(
+                        bytes
+                            .iter()
+                            .flat_map(|byte| [b'\\', b'x', digit(byte >> 4), digit(byte & 15)]),
+                    );
+                    self.push("\n");
+                }
                 false => self.line(bytes),
             }
         }
     }
 
-    pub(super) fn field(&mut self, name: &str, value: impl Display) {
-        self.line(format!("\"{name}\" : {value}"));
+    pub(super) fn field(&mut self, name: impl Display, value: impl Display) {
+        // Writing to a vector cannot fail.
+        let _ = writeln!(self.bytes, "\"{name}\" : {value}");
     }
 
-    pub(super) fn quoted_field(&mut self, name: &str, value: impl AsRef<[u8]>) {
+    pub(super) fn quoted_field(&mut self, name: impl Display, value: impl AsRef<[u8]>) {
         self.field(name, go::quote(value));
     }
 
@@ -58,7 +72,7 @@ impl TextOutputBuffer {
         }
     }
 
-    pub(super) fn lease_field(&mut self, name: &str, id: i64) {
+    pub(super) fn lease_field(&mut self, name: impl Display, id: i64) {
         match self.is_hex {
             true => self.field(name, go::lease_id(id)),
             false => self.field(name, id),
@@ -77,11 +91,11 @@ impl TextOutputBuffer {
 
     /// A key and its value in the `fields` format. `prefix` starts each field name.
     pub(super) fn key_value_fields(&mut self, prefix: &str, kv: &KeyValue) {
-        self.quoted_field(&format!("{prefix}Key"), &kv.key);
-        self.field(&format!("{prefix}CreateRevision"), kv.create_revision);
-        self.field(&format!("{prefix}ModRevision"), kv.mod_revision);
-        self.field(&format!("{prefix}Version"), kv.version);
-        self.quoted_field(&format!("{prefix}Value"), &kv.value);
-        self.lease_field(&format!("{prefix}Lease"), kv.lease);
+        self.quoted_field(format_args!("{prefix}Key"), &kv.key);
+        self.field(format_args!("{prefix}CreateRevision"), kv.create_revision);
+        self.field(format_args!("{prefix}ModRevision"), kv.mod_revision);
+        self.field(format_args!("{prefix}Version"), kv.version);
+        self.quoted_field(format_args!("{prefix}Value"), &kv.value);
+        self.lease_field(format_args!("{prefix}Lease"), kv.lease);
     }
 }

@@ -4,6 +4,7 @@ mod browser;
 mod changes;
 mod diff;
 mod etcd_history;
+mod large_outputs;
 mod overview;
 mod packed;
 mod page;

@@ -1,0 +1,162 @@
+//! The output of `get`. It is formatted in parts, so that it need not fit in memory.
+
+use super::kv::push_document;
+use super::text::TextOutputBuffer;
+use super::{Format, Output, Printer};
+use crate::kubernetes::stored::{self, Documents};
+use crate::online::failure::Result;
+use crate::online::json::{Json, JsonObjectBuilder};
+use crate::online::terminal;
+use prost::Message;
+use ringd_client::proto::{KeyValue, RangeResponse};
+
+/// Pairs are formatted until their text has about this size, so that it stays in the CPU's cache.
+const PART_BYTES: usize = 128 << 10;
+/// The number of `RangeResponse.kvs`.
+const PAIRS_FIELD: u32 = 2;
+
+/// Formats the start of a response, any number of its pairs, and its end. The start can be asked for last.
+pub(crate) struct RangePrinter {
+    printer: Printer,
+    has_pairs: bool,
+    /// The number of values that `-w yaml` did not show in full.
+    incomplete: usize,
+}
+
+impl RangePrinter {
+    pub(crate) fn new(printer: Printer) -> Result<RangePrinter> {
+        if printer.format == Format::Table {
+            return Err(printer.unsupported());
+        }
+        Ok(RangePrinter {
+            printer,
+            has_pairs: false,
+            incomplete: 0,
+        })
+    }
+
+    pub(crate) fn print(mut self, response: &RangeResponse) -> Result {
+        self.print_start(response)?;
+        self.format_pairs(&response.kvs, terminal::write)?;
+        self.print_end(response)
+    }
+
+    /// `first` is the first part, or has the totals of the pairs that are formatted already.
+    pub(crate) fn print_start(&self, first: &RangeResponse) -> Result {
+        let header = first.header;
+        let mut text = self.text();
+        match self.printer.format {
+            Format::Fields => text.header(&header),
+            Format::Json => _ = text.push(json_start(first, self.has_pairs)),
+            Format::Protobuf => {
+                _ = text.push(
+                    RangeResponse {
+                        header,
+                        ..Default::default()
+                    }
+                    .encode_to_vec(),
+                )
+            }
+            Format::Simple | Format::Yaml | Format::Table => {}
+        }
+        terminal::write(text.into_bytes())
+    }
+
+    /// Passes the text of the next pairs to `write`.
+    pub(crate) fn format_pairs(&mut self, pairs: &[KeyValue], mut write: impl FnMut(Vec<u8>) -> Result) -> Result {
+        let mut text = self.text();
+        for pair in pairs {
+            match self.printer.format {
+                Format::Simple | Format::Table => text.key_value(pair),
+                Format::Fields => text.key_value_fields("", pair),
+                Format::Json => _ = text.push(json_separator(self.has_pairs)).push(pair.to_json()),
+                Format::Protobuf => prost::encoding::message::encode(PAIRS_FIELD, pair, text.bytes()),
+                Format::Yaml => {
+                    let mut document = Documents::default();
+                    push_document(&mut document, "", pair);
+                    self.incomplete += document.incomplete;
+                    text.push(document.text);
+                }
+            }
+            self.has_pairs = true;
+            if text.bytes().len() >= PART_BYTES {
+                write(std::mem::replace(&mut text, self.text()).into_bytes())?;
+            }
+        }
+        write(text.into_bytes())
+    }
+
+    /// Prints the `more` and `count` of `last`.
+    pub(crate) fn print_end(self, last: &RangeResponse) -> Result {
+        let (more, count) = (last.more, last.count);
+        let mut text = self.text();
+        match self.printer.format {
+            Format::Fields => end_fields(&mut text, last),
+            Format::Json => text.line(json_end(last, self.has_pairs)),
+            Format::Protobuf => {
+                _ = text.push(
+                    RangeResponse {
+                        more,
+                        count,
+                        ..Default::default()
+                    }
+                    .encode_to_vec(),
+                )
+            }
+            Format::Simple | Format::Yaml | Format::Table => {}
+        }
+        stored::warn_of_incomplete(self.incomplete);
+        terminal::write(text.into_bytes())
+    }
+
+    fn text(&self) -> TextOutputBuffer {
+        TextOutputBuffer::new(self.printer.is_hex, self.printer.is_value_only)
+    }
+}
+
+fn json_start(first: &RangeResponse, has_pairs: bool) -> String {
+    let is_followed = has_pairs || !first.kvs.is_empty() || first.more || first.count != 0;
+    let separator = if is_followed && first.header.is_some() { "," } else { "" };
+    ["{", JsonObjectBuilder::with_header(&first.header).fields(), separator].concat()
+}
+
+fn json_separator(follows_pair: bool) -> &'static str {
+    if follows_pair { "," } else { "\"kvs\":[" }
+}
+
+fn json_end(response: &RangeResponse, has_pairs: bool) -> String {
+    let totals = (JsonObjectBuilder::new().optional("more", &response.more)).optional("count", &response.count);
+    let separator = if has_pairs && !totals.fields().is_empty() {
+        ","
+    } else {
+        ""
+    };
+    [if has_pairs { "]" } else { "" }, separator, totals.fields(), "}"].concat()
+}
+
+fn end_fields(text: &mut TextOutputBuffer, response: &RangeResponse) {
+    text.field("More", response.more);
+    text.field("Count", response.count);
+}
+
+/// A response within that of a transaction.
+impl Output for RangeResponse {
+    fn simple(&self, text: &mut TextOutputBuffer) {
+        self.kvs.iter().for_each(|pair| text.key_value(pair));
+    }
+
+    fn json(&self, _: bool) -> String {
+        let mut text = json_start(self, false);
+        for (index, pair) in self.kvs.iter().enumerate() {
+            text.extend([json_separator(index > 0), &pair.to_json()]);
+        }
+        text + &json_end(self, !self.kvs.is_empty())
+    }
+
+    fn fields(&self, text: &mut TextOutputBuffer) -> Option<()> {
+        text.header(&self.header);
+        self.kvs.iter().for_each(|pair| text.key_value_fields("", pair));
+        end_fields(text, self);
+        Some(())
+    }
+}
