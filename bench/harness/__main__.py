@@ -34,7 +34,7 @@ BENCHMARKS = {
         "largest_cluster", "50 000 nodes with two million pods on three members", ("taskset", "openssl")
     ),
     "large-store": Benchmark("large_store", "a store of 30 GB in a memory budget of 2 GiB"),
-    "inspect": Benchmark("inspecting", "ringctl on large snapshots, and the first screen of its page"),
+    "inspect": Benchmark("inspecting", "ringctl's commands, large snapshots, and the first screen of its page"),
     "optimize": Benchmark("optimize", "a PGO build of ringd, trained on the headline loads", ("taskset", "openssl")),
 }
 HELP_FLAGS = {"-h", "--help"}

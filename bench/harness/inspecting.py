@@ -1,31 +1,32 @@
-"""Measures ringctl's reading commands on large snapshots, and the first screen of `ringctl ui`.
+"""Measures ringctl's commands beside their controls, large snapshots, and the first screen of `ringctl ui`.
 
-One store has many small keys, and another fewer large ones. Each is measured at a quarter of its size and in full, so
-the time per key shows whether it grows linearly. The first screen is the sequence of requests with which the page opens
-the prefix of all those keys, without the browser's drawing. It is also measured on ringd and on etcd, which gets the
-keys from the snapshot. `diff` compares the snapshot with a later one, in which a hundredth of the keys are rewritten,
-and with the running server. The run needs about four times the large store's bytes on disk.
+The part `commands` times each command that reads all keys, in each output format and on each kind of source, with small
+keys and with pods, at two sizes. The control is a plain `get` from ringd, with the server's CPU time, or the same
+command on ringd if that costs more. That of `make-mirror` is parallel puts.
 
-Prints a table and keeps the figures in target/inspect/<time>/results.json. Exits with 1 if a command needs 256 MiB, or
-a first screen takes a second.
+In the part `large`, one store has many small keys, and another fewer large ones. Each is measured at a quarter of its
+size and in full, so the time per key shows whether it grows linearly. The first screen is the sequence of requests with
+which the page opens the prefix of all those keys, without the browser's drawing. It is also measured on ringd and on
+etcd, which gets the keys from the snapshot. `diff` compares the snapshot with a later one, in which a hundredth of the
+keys are rewritten, and with the running server. The run needs about four times the large store's bytes on disk.
+
+Prints tables and keeps the figures in target/inspect/<time>/results.json. Exits with 1 if a command takes three times
+its control, a command on a large snapshot needs 256 MiB, or a first screen takes a second.
 """
 
-import os
 import subprocess
 import time
 from argparse import Namespace
-from contextlib import AbstractContextManager
 from pathlib import Path
 
-from . import options
-from .cluster import Cluster
+from . import command_costs, options
+from .command_costs import Store, Trial, measure, restored_etcd
 from .figures import OURS, Json, markdown_table
 from .machine import Failure, say
 from .options import Option
 from .process import fetch, output_of, running
-from .programs import ETCD_TOOLS, REFERENCE, built, tool
+from .programs import REFERENCE, built, tool
 from .runner import Runner
-from .server import Server
 
 SMALL_BYTES, LARGE_BYTES = 100, 10_000
 MEMORY_BYTES_MAX, FIRST_SCREEN_SECONDS_MAX = 256 << 20, 1
@@ -45,22 +46,12 @@ OPTIONS = (
     options.QUICK,
     options.keys(1_000_000, f"of {SMALL_BYTES} bytes", quick=4000),
     Option("--large-keys", 200_000, f"of {LARGE_BYTES} bytes", 400, type=int),
+    Option("--pods", 10_000, "for the commands; they also get 20 times as many small keys", 40, type=int),
+    Option("--only", None, "measure one part", choices=("commands", "large")),
     options.NO_ETCD,
     *options.BUILD,
     options.program("--ringctl", "the tool"),
 )
-
-
-def measure(ringctl: Path, address: str, *words: object, exit_code: int = 0) -> Json:
-    began = time.monotonic()
-    command = [str(ringctl), *map(str, words)]
-    environment = os.environ | {"ETCDCTL_ENDPOINTS": address}
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env=environment) as process:
-        errors = process.stderr.read().decode() if process.stderr else ""
-        _, status, usage = os.wait4(process.pid, 0)
-    if os.waitstatus_to_exitcode(status) != exit_code:
-        raise Failure(f"{' '.join(command)} failed: {errors}")
-    return {"seconds": time.monotonic() - began, "cpu": usage.ru_utime + usage.ru_stime, "peak": usage.ru_maxrss << 10}
 
 
 def measure_page(ringctl: Path, source: str) -> dict[str, Json]:
@@ -85,14 +76,6 @@ def measure_diffs(ringctl: Path, address: str, earlier: Path) -> dict[str, Json]
         f"diff, {name}": measure(ringctl, address, "diff", earlier, *words, exit_code=1)
         for name, words in (("snapshot", [later]), ("values", [later, "--values"]), ("cluster", ["cluster"]))
     }
-
-
-def restored_etcd(runner: Runner, file: Path) -> AbstractContextManager[Cluster]:
-    def restore(server: Server) -> Server:
-        output_of(ETCD_TOOLS / "etcdutl", "snapshot", "restore", file, *server.place.identity_flags(server.data))
-        return server
-
-    return runner.cluster(REFERENCE, size=1, prepare=restore)
 
 
 def measure_store(runner: Runner, ringctl: Path, keys: int, value_bytes: int, has_etcd: bool) -> list[Json]:
@@ -125,18 +108,36 @@ def cells(row: Json) -> list[str]:
     return [str(row["keys"]), row["source"], row["command"], f"{row['seconds']:.2f} s", cpu, peak]
 
 
-def run(arguments: Namespace) -> int:
-    ringctl = arguments.ringctl or built(arguments, "ringctl")
-    servers = {OURS: arguments.ringd} | ({} if arguments.no_etcd else {REFERENCE: tool("reference")})
-    runner = Runner.open(arguments, servers)
+def measure_commands(runner: Runner, ringctl: Path, arguments: Namespace) -> list[Json]:
+    rows = []
+    for pods in (arguments.pods // 4, arguments.pods):
+        small = Store("small keys", 20 * pods, ("fill", "--value-bytes", SMALL_BYTES))
+        for store in (small, Store("pods", pods, ("objects-load",))):
+            with runner.scope() as scoped:
+                rows += Trial(scoped, ringctl, store).rows(not arguments.no_etcd)
+    print(command_costs.table(rows))
+    return rows
+
+
+def measure_large(runner: Runner, ringctl: Path, arguments: Namespace) -> list[Json]:
     rows = []
     for keys, value_bytes in ((arguments.keys, SMALL_BYTES), (arguments.large_keys, LARGE_BYTES)):
         for count in (keys // 4, keys):
             has_etcd = value_bytes == SMALL_BYTES and not arguments.no_etcd
             with runner.scope() as scoped:
                 rows += measure_store(scoped, ringctl, count, value_bytes, has_etcd)
-    runner.keep("inspect", found=rows, command=arguments.command)
     print(markdown_table(["keys", "source", "command", "time", "ringctl's CPU per key", "memory"], [*map(cells, rows)]))
+    return rows
+
+
+def run(arguments: Namespace) -> int:
+    ringctl = arguments.ringctl or built(arguments, "ringctl")
+    servers = {OURS: arguments.ringd} | ({} if arguments.no_etcd else {REFERENCE: tool("reference")})
+    runner = Runner.open(arguments, servers)
+    commands = [] if arguments.only == "large" else measure_commands(runner, ringctl, arguments)
+    rows = [] if arguments.only == "commands" else measure_large(runner, ringctl, arguments)
+    runner.keep("inspect", commands=commands, found=rows, command=arguments.command)
+    is_costly = any(command_costs.ratio(row) > command_costs.RATIO_MAX for row in commands)
     is_large = any(row.get("peak", 0) >= MEMORY_BYTES_MAX for row in rows)
     is_slow = any(row["command"] == "ui, first screen" and row["seconds"] >= FIRST_SCREEN_SECONDS_MAX for row in rows)
-    return int((is_large or is_slow) and not arguments.quick)
+    return int((is_costly or is_large or is_slow) and not arguments.quick)
