@@ -92,8 +92,8 @@ def start_host(name: str, address: str) -> int:
     # `ip netns exec` has its own mounts, so every host sees another home directory.
     script = f'mount --bind {home(name)} {LAB}/home && exec "$0" -D -f {LAB}/sshd_config -E {LAB}/sshd-{name}.log'
     environment = {"PATH": os.environ["PATH"], "LD_LIBRARY_PATH": str(SSHD / "lib")}
-    command = ["ip", "netns", "exec", name, "sh", "-c", script, str(SSHD / "sshd")]
-    process = os.posix_spawnp(command[0], command, environment, setsid=True)
+    command = ["setsid", "ip", "netns", "exec", name, "sh", "-c", script, str(SSHD / "sshd")]
+    process = os.posix_spawnp(command[0], command, environment)
     until(
         f"sshd answers on {name}",
         lambda: socket.create_connection((address, 22), 1).close() or True,
