@@ -33,10 +33,13 @@ def fetched(directory: Path) -> dict[str, bytes]:
 
 
 def of_this_machine(programs: list[Path]) -> dict[str, bytes]:
-    """The libraries that programs of this machine load, where they have them here."""
+    """The libraries that programs of this machine load. An image has no loader cache, so they go beside libc."""
     # ldd fails for a static program.
     loaded = subprocess.run(["ldd", *programs], check=False, stdout=subprocess.PIPE, text=True).stdout
-    return {name.removeprefix("/"): Path(name).read_bytes() for name in re.findall(r"(/\S+) \(0x", loaded)}
+    libraries = dict(re.findall(r"^\s+([^/\s]+) => (/\S+) \(0x", loaded, re.MULTILINE))
+    places = {Path(libraries["libc.so.6"]).with_name(name): path for name, path in libraries.items()}
+    places |= {Path(loader): loader for loader in re.findall(r"^\s+(/\S+) ", loaded, re.MULTILINE)}
+    return {str(place.relative_to("/")): Path(path).read_bytes() for place, path in places.items()}
 
 
 def exit_after_fetch(code: int) -> NoReturn:
