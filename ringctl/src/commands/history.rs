@@ -48,21 +48,31 @@ impl History {
         let mut printer = HistoryPrinter::new(invocation.printer()?.format, self)?;
         let point = self.source.point.parse()?;
         let source = self.source.open(invocation).await?;
-        let shares_terminal = !matches!(source, Source::Backup(_)) && io::stdout().is_terminal();
+        let is_terminal = io::stdout().is_terminal();
+        let shares_terminal = !matches!(source, Source::Backup(_)) && is_terminal;
+        let mut text = String::new();
         let mut written = Ok(());
         let visit = &mut |entry: HistoryEntry<'_>| {
             if shares_terminal && io::stderr().is_terminal() {
                 // Erase the progress bar, which is then drawn again below the new lines.
                 let _ = io::stderr().write_all(b"\r\x1b[K");
             }
-            written = printer.format(entry).and_then(terminal::write);
+            written = printer.format(entry).and_then(|lines| {
+                text += &lines;
+                if is_terminal || text.len() >= terminal::BUFFER_BYTES {
+                    terminal::write(std::mem::take(&mut text))?;
+                }
+                Ok(())
+            });
             if written.is_ok() {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
             }
         };
-        let summary = source.read_history(&keys, point, HistoryExtent::All, visit).await?;
+        let summary = source.read_history(&keys, point, HistoryExtent::All, visit).await;
+        terminal::write(text)?;
+        let summary = summary?;
         written?;
         terminal::write(printer.end())?;
         stored::warn_of_incomplete(printer.incomplete);

@@ -40,13 +40,25 @@ pub(super) fn run(arguments: &Arguments, format: Format, timeout: Duration) -> R
             return Err(format!("--bucket: {} has no bucket {name}", arguments.database.display()).into());
         }
     }
-    if format == Format::Json {
-        return print_json(&mut database, &buckets);
-    }
+    let mut out = output::Buffer::default();
+    let printed = match format {
+        Format::Json => print_json(&mut database, &buckets, &mut out),
+        _ => print_text(&mut database, buckets, format, &mut out),
+    };
+    // The pairs before a corrupt page are printed too.
+    out.flush().and(printed)
+}
+
+fn print_text(
+    database: &mut Database,
+    buckets: Vec<Vec<u8>>,
+    format: Format,
+    out: &mut output::Buffer,
+) -> Result<(), Box<dyn Error>> {
     for bucket in buckets {
         let name = bucket.escape_ascii();
         database.for_each(&bucket, &mut |key, value| {
-            output::print(&match (format, bucket == names::KEY) {
+            out.print(&match (format, bucket == names::KEY) {
                 (Format::Yaml, true) => record_yaml(key, value)?,
                 (Format::Yaml, false) => format!("---\n# {name}\t{}\n", row(&bucket, key, value)?),
                 (_, true) => format!("{name}\t{}\n", record(key, value)?),
@@ -99,8 +111,8 @@ fn row(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<String, &'static str> 
 }
 
 /// Prints one array with an object per line, without holding the database in memory.
-fn print_json(database: &mut Database, buckets: &[Vec<u8>]) -> Result<(), Box<dyn Error>> {
-    output::print("[")?;
+fn print_json(database: &mut Database, buckets: &[Vec<u8>], out: &mut output::Buffer) -> Result<(), Box<dyn Error>> {
+    out.print("[")?;
     let mut separator = "";
     for bucket in buckets {
         database.for_each(bucket, &mut |key, value| {
@@ -109,10 +121,10 @@ fn print_json(database: &mut Database, buckets: &[Vec<u8>]) -> Result<(), Box<dy
                 false => row_json(bucket, key, value)?,
             };
             object["bucket"] = String::from_utf8_lossy(bucket).into();
-            output::print(&format!("{}\n{object}", std::mem::replace(&mut separator, ",")))
+            out.print(&format!("{}\n{object}", std::mem::replace(&mut separator, ",")))
         })?;
     }
-    output::print("\n]\n")
+    out.print("\n]\n")
 }
 
 /// A record of the `key` bucket, with the field names and the base64 encoding of `get -w json`.

@@ -2,6 +2,7 @@
 
 pub(crate) use crate::table::size;
 
+use crate::online::terminal::BUFFER_BYTES;
 use crate::table::Table;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
@@ -62,6 +63,27 @@ pub(super) fn row(format: Format, fields: &[OutputField], json: &impl serde::Ser
 pub(super) fn defragmented(file: &Path, before: u64, after: u64) {
     let (file, before, after) = (file.display(), size(before), size(after));
     stderr_line!("finished defragmenting directory: {file}: {after}, {before} before");
+}
+
+/// Collects many small pieces of text for [`print`].
+#[derive(Default)]
+pub(super) struct Buffer(String);
+
+impl Buffer {
+    pub(super) fn print(&mut self, text: &str) -> Result<(), Box<dyn Error>> {
+        self.0 += text;
+        if self.0.len() >= BUFFER_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Box<dyn Error>> {
+        let printed = print(&self.0);
+        self.0.clear();
+        printed
+    }
 }
 
 /// Writes to standard output. A closed pipe, as with `head`, is not an error.

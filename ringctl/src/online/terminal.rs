@@ -6,6 +6,9 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+/// A long output is written in pieces of about this size, which save system calls and fit in the CPU's cache.
+pub(crate) const BUFFER_BYTES: usize = 64 << 10;
+
 /// Writes to standard output. A closed pipe ends the command silently, so that `watch | head` terminates.
 pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result {
     let mut stdout = io::stdout().lock();

@@ -10,8 +10,6 @@ use crate::online::terminal;
 use prost::Message;
 use ringd_client::proto::{KeyValue, RangeResponse};
 
-/// Pairs are formatted until their text has about this size, so that it stays in the CPU's cache.
-const PART_BYTES: usize = 128 << 10;
 /// The number of `RangeResponse.kvs`.
 const PAIRS_FIELD: u32 = 2;
 
@@ -79,7 +77,7 @@ impl RangePrinter {
                 }
             }
             self.has_pairs = true;
-            if text.bytes().len() >= PART_BYTES {
+            if text.bytes().len() >= terminal::BUFFER_BYTES {
                 write(std::mem::replace(&mut text, self.text()).into_bytes())?;
             }
         }
