@@ -99,8 +99,8 @@ pub fn key_page(out: &mut Vec<u8>, prefix: &[u8], key: &[u8], limit: u64) {
 }
 
 /// A watch of all keys with `prefix`, with `progress_notify`.
-pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64) {
-    watch_range(out, prefix, &prefix_end(prefix), start_revision, true, false);
+pub fn watch(out: &mut Vec<u8>, prefix: &[u8], start_revision: i64, prev_kv: bool) {
+    watch_range(out, prefix, &prefix_end(prefix), start_revision, true, prev_kv);
 }
 
 /// A watch of a key, or of a range if `end` is not empty. Revision 0 is the next.
@@ -149,14 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn watch_asks_for_progress_but_not_for_previous_values() {
-        let mut bytes = Vec::new();
-        watch(&mut bytes, b"/pods/", 9);
-        let request = WatchRequest::decode(&bytes[..]).unwrap();
-        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
-            panic!("not a create request");
-        };
-        assert!(!create.prev_kv && create.progress_notify && create.start_revision == 9);
-        assert_eq!(create.range_end[..], *b"/pods0");
+    fn watch_asks_for_progress_and_only_on_request_for_previous_values() {
+        for prev_kv in [false, true] {
+            let mut bytes = Vec::new();
+            watch(&mut bytes, b"/pods/", 9, prev_kv);
+            let request = WatchRequest::decode(&bytes[..]).unwrap();
+            let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+                panic!("not a create request");
+            };
+            assert!(create.prev_kv == prev_kv && create.progress_notify && create.start_revision == 9);
+            assert_eq!(create.range_end[..], *b"/pods0");
+        }
     }
 }

@@ -102,7 +102,7 @@ impl WatchCache {
                 self.stream = Some(client.call(RpcMethod::Range, tag, request));
             }
             (ListWatchPhase::Watching { listed, .. }, None) => {
-                let request = |out: &mut Vec<u8>| requests::watch(out, prefix, listed + 1);
+                let request = |out: &mut Vec<u8>| requests::watch(out, prefix, listed + 1, false);
                 self.stream = Some(client.call(RpcMethod::Watch, tag, request));
                 self.progress_due = now + PROGRESS_INTERVAL;
             }

@@ -11,7 +11,7 @@ Scenarios:
   objects        creates the pods that are missing, then updates random ones, each by a Txn on its mod_revision, with
                  watches of all pods, node heartbeats and compactions running concurrently
   objects-load   only creates the pods
-  objects-list   lists all pods once, in pages at one revision; stops early after --seconds
+  objects-list   lists all pods in pages at one revision, once or with --repeat; stops after --seconds
   objects-get    linearizable gets of random pods, for --seconds or until --total, without a warm-up
 Prints JSON on stdout and a summary on stderr. Exits with 1 when a request failed or an event was lost, out of order
 or wrong. A watch that the server cancels is counted and created again; a request that it refuses with
@@ -53,6 +53,21 @@ pub struct Options {
     /// Watches of all pods, each on its own connection, which also probes the revision and requests progress
     #[arg(long, default_value = "3", value_parser = within(0..=1000_usize))]
     pub watchers: usize,
+    /// The watches get previous values
+    #[arg(long)]
+    pub prev_kv: bool,
+    /// A cancelled watch resumes after its last event, instead of at the newest revision, so no event may be skipped
+    #[arg(long)]
+    pub resume_watches: bool,
+    /// The watches' connections do not probe the revision
+    #[arg(long)]
+    pub no_probes: bool,
+    /// Each update gets its object if the compare fails, without which kine refuses it
+    #[arg(long)]
+    pub get_on_failure: bool,
+    /// Events may have any version, for a server that does not count versions, such as kine on SQLite
+    #[arg(long)]
+    pub ignore_versions: bool,
     /// Updates of Lease objects per second, on their own connection; 0 for none
     #[arg(long, default_value = "200", value_parser = or_zero(within(0.1..=1e6)))]
     pub heartbeat_rate: f64,
@@ -68,6 +83,9 @@ pub struct Options {
     /// Keys in a page
     #[arg(long, default_value = "500", value_parser = within(1..=u64::MAX))]
     pub limit: u64,
+    /// Starts the list again until --seconds have passed
+    #[arg(long)]
+    pub repeat: bool,
     /// Gets
     #[arg(long, value_parser = within(1..=u64::MAX), default_value_t = u64::MAX, hide_default_value = true)]
     pub total: u64,

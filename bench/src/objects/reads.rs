@@ -16,6 +16,7 @@ pub fn list(options: &Options) -> io::Result<Value> {
     let mut latency = histogram();
     let (mut key, mut revision, mut more) = (PODS_PREFIX.to_vec(), 0, true);
     let (mut rows, mut bytes, mut refused) = (0, 0, 0);
+    let mut lists = 0;
     let (start, began) = (options.sample_usage()?, Instant::now());
     while more && began.elapsed().as_secs_f64() < options.seconds {
         let request = |out: &mut Vec<u8>| requests::page(out, PODS_PREFIX, &key, options.limit, revision);
@@ -34,14 +35,19 @@ pub fn list(options: &Options) -> io::Result<Value> {
         if revision == 0 {
             revision = page.revision;
         }
+        if !more {
+            let listed = rows - lists * options.keys;
+            if listed != options.keys {
+                let message = format!("listed {listed} pods, expected {}", options.keys);
+                return Err(io::Error::other(message));
+            }
+            lists += 1;
+            key = PODS_PREFIX.to_vec();
+            revision = 0;
+            more = options.repeat;
+        }
     }
     let (end, seconds) = (options.sample_usage()?, began.elapsed().as_secs_f64());
-    if !more && rows != options.keys {
-        return Err(io::Error::other(format!(
-            "listed {rows} pods, expected {}",
-            options.keys
-        )));
-    }
     let mut report = start.report(&end, latency.len(), &latency);
     report["refused"] = json!(refused);
     report["keys"] = json!(rows);

@@ -51,7 +51,7 @@ struct KubeObjectWriter {
     clients: Range<usize>,
     rate: Option<f64>,
     /// Whether a failed compare gets the object, so that a creation can adopt one that exists.
-    adopts: bool,
+    gets_on_failure: bool,
     rows: Vec<KeyValueMetadata>,
     /// The pods that have no update in flight.
     idle: Vec<usize>,
@@ -70,7 +70,7 @@ impl KubeObjectWriter {
             kind,
             clients,
             rate,
-            adopts: true,
+            gets_on_failure: true,
             rows: vec![KeyValueMetadata::default(); objects],
             idle: Vec::with_capacity(objects),
             sent: 0,
@@ -114,7 +114,7 @@ impl KubeObjectWriter {
         };
         let request = |out: &mut Vec<u8>| {
             requests::update(out, key, row.mod_revision, value);
-            if self.adopts {
+            if self.gets_on_failure {
                 requests::else_get(out, key);
             }
         };
@@ -208,6 +208,7 @@ struct PodUpdateLoad {
     /// The pod writer and the Lease writer.
     writers: [KubeObjectWriter; 2],
     audit: WatchDeliveryVerifier,
+    ignores_versions: bool,
     began: Instant,
     /// The delays of watch events.
     since_submission: Histogram<u64>,
@@ -256,7 +257,8 @@ impl PodUpdateLoad {
                         submitted: nanos(txn.submitted),
                         acknowledged: nanos(now),
                     };
-                    let change = KeyChangeSummary::of(Pods, &event);
+                    let mut change = KeyChangeSummary::of(Pods, &event);
+                    change.version.take_if(|_| self.ignores_versions);
                     self.audit.acknowledged(response.revision, change, times)?;
                     self.last_event = now;
                 }
@@ -309,6 +311,8 @@ struct PodUpdateBenchmark<'a> {
     /// When a periodic compaction was last due, and the store's newest revision at that time.
     compaction_tick: (Instant, i64),
     compacted: i64,
+    /// The revision at which each watch was last started; 0 before that.
+    watch_starts: Vec<i64>,
 }
 
 impl<'a> PodUpdateBenchmark<'a> {
@@ -325,13 +329,14 @@ impl<'a> PodUpdateBenchmark<'a> {
             newest = newest.max(writer.create(&mut pool, generator, options.streams)?);
             writer.latency_ns.reset();
             writer.refused = 0;
-            writer.adopts = false;
+            writer.gets_on_failure = options.get_on_failure;
         }
         let began = Instant::now();
         let start = began + Duration::from_secs_f64(options.warm_up);
         let progress = PodUpdateLoad {
             writers,
             audit: WatchDeliveryVerifier::new(newest, options.watchers),
+            ignores_versions: options.ignore_versions,
             began,
             since_submission: histogram(),
             since_acknowledgement: histogram(),
@@ -355,16 +360,21 @@ impl<'a> PodUpdateBenchmark<'a> {
             noise: SeededRng::of(&[options.seed, newest as u64]),
             compaction_tick: (began, newest),
             compacted: 0,
+            watch_starts: vec![0; options.watchers],
         })
     }
 
     /// Sends the requests that are due and handles responses, waiting no longer than `deadline`.
     fn step(&mut self, deadline: Instant) -> io::Result<()> {
         let now = Instant::now();
-        self.create_watches();
+        self.create_watches()?;
         self.compact(now);
         let clients = &mut self.pool.clients[self.options.connections..][..self.options.watchers];
-        let updates = self.progress.writers[0].sent;
+        let updates = if self.options.no_probes {
+            0
+        } else {
+            self.progress.writers[0].sent
+        };
         let probe = InFlightCallTag::Probe(self.progress.newest);
         self.progress.probes.send(clients, updates, probe, now);
         self.send_gets();
@@ -410,20 +420,27 @@ impl<'a> PodUpdateBenchmark<'a> {
         }
     }
 
-    /// Starts the watches, and restarts cancelled ones from the newest revision so that the load stays the same.
-    fn create_watches(&mut self) {
+    /// Starts the watches, and restarts cancelled ones so that the load stays the same.
+    fn create_watches(&mut self) -> io::Result<()> {
         let progress = &mut self.progress;
         for (watch, needed) in progress.needs_watch.iter_mut().enumerate() {
             if std::mem::take(needed) {
                 let client = &mut self.pool.clients[self.options.connections + watch];
-                let start = progress.newest + 1;
-                progress.audit.relisted(Pods, watch, progress.newest, 0);
+                if !self.options.resume_watches {
+                    progress.audit.relisted(Pods, watch, progress.newest, 0);
+                }
+                let start = progress.audit.delivered(Pods, watch) + 1;
+                if self.options.resume_watches && std::mem::replace(&mut self.watch_starts[watch], start) == start {
+                    let message = format!("watch {watch} was cancelled, and cannot resume at revision {start}");
+                    return Err(io::Error::other(message));
+                }
                 client.cancel_all();
                 progress.probes.streams[watch] = client.call(RpcMethod::Watch, InFlightCallTag::Watch(watch), |out| {
-                    requests::watch(out, PODS_PREFIX, start)
+                    requests::watch(out, PODS_PREFIX, start, self.options.prev_kv)
                 });
             }
         }
+        Ok(())
     }
 
     fn compact(&mut self, now: Instant) {
