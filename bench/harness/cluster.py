@@ -33,7 +33,8 @@ class Cluster:
         """Waits until every member answers linearizable reads, and looks who leads."""
         for member in self.members:
             member.await_ready(seconds)
-        self.look_who_leads(seconds)
+        if len(self.members) > 1:
+            self.look_who_leads(seconds)
 
     def look_who_leads(self, seconds=READY_SECONDS):
         deadline = time.monotonic() + seconds

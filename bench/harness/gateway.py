@@ -8,6 +8,7 @@ import contextlib
 import http.client
 import json
 import os
+import socket
 import ssl
 from collections.abc import Iterator
 
@@ -70,6 +71,13 @@ def count(address: str, prefix: bytes = KEYS) -> dict[str, int]:
     end = prefix[:-1] + bytes([prefix[-1] + 1])
     found = call(address, "kv/range", key=prefix, range_end=end, count_only=True)
     return {"keys": int(found.get("count", 0)), "revision": int(found["header"]["revision"])}
+
+
+def listens(address: str) -> bool:
+    """For a server without a gateway. Raises `OSError` until it accepts connections."""
+    host, _, port = address.rpartition(":")
+    with socket.create_connection((host.strip("[]"), int(port)), 5):
+        return True
 
 
 def revision(address: str) -> int:

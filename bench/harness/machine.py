@@ -1,5 +1,6 @@
 """What is measured on: processor, memory, kernel, disk and the commit."""
 
+import contextlib
 import datetime
 import os
 import pathlib
@@ -10,7 +11,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 
 from .figures import Json
 
@@ -18,6 +18,8 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 # On the disk of the build, not in /tmp, which is memory on many machines.
 WORK = TARGET / "tmp"
+IO_URING = "io_uring"
+IO_DRIVERS = {IO_URING: "anon_inode:[io_uring]", "epoll": "anon_inode:[eventpoll]"}
 
 
 class Failure(Exception):
@@ -32,7 +34,7 @@ def say(message: object) -> None:
     print(message, file=sys.stderr, flush=True)
 
 
-@contextmanager
+@contextlib.contextmanager
 def temporary_directory(parent: pathlib.Path = WORK) -> Iterator[pathlib.Path]:
     parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="bench-", dir=parent, ignore_cleanup_errors=True) as path:
@@ -65,6 +67,15 @@ def sync_latency(directory, writes=300):
         path.unlink()
     samples.sort()
     return {"p50_us": samples[writes // 2], "p99_us": samples[writes * 99 // 100]}
+
+
+def io_driver(process: int) -> str:
+    """What a running ringd uses, by its descriptors. Each of its event loops may have fallen back to epoll."""
+    targets = set()
+    for descriptor in pathlib.Path(f"/proc/{process}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            targets.add(os.readlink(descriptor))
+    return " and ".join(name for name, target in IO_DRIVERS.items() if target in targets) or "unknown"
 
 
 def git(*arguments):

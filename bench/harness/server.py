@@ -17,6 +17,7 @@ from pathlib import Path
 from . import gateway
 from .figures import Json
 from .machine import Failure
+from .peers import PEERS
 from .process import Process, allocated_bytes, pinned, until
 
 CORES = os.cpu_count() or 1
@@ -78,13 +79,18 @@ class Server(Process):
         self.address = f"127.0.0.1:{self.place.client}"
         self.data = self.directory / file_name(self.name)
         usual = ("--log-level", "warn", f"--quota-backend-bytes={QUOTA_BYTES}")
-        command = [*self.program, *self.place.flags(self.data), *usual, *self.flags]
+        if peer := PEERS.get(self.name):
+            # A variable could give the peer an object store or a collector of traces.
+            command = ["env", "-i", *self.program, *peer.arguments(self.address, self.data, os.environ)]
+        else:
+            command = [*self.program, *self.place.flags(self.data), *usual, *self.flags]
         cores = SERVER_CORE if self.cores == 1 else f"0-{self.cores - 1}"
         super().__init__(self.name, self.directory / f"{self.data.name}.log", command, cores)
 
     def await_ready(self, seconds: float = READY_SECONDS) -> float:
-        """Waits until a linearizable read succeeds. Returns the seconds since the start."""
-        until(f"{self.name} serves", lambda: gateway.count(self.address), self, seconds=seconds, poll=0.005)
+        """Waits until a linearizable read succeeds, or a peer listens. Returns the seconds since the start."""
+        serves = gateway.listens if self.name in PEERS else gateway.count
+        until(f"{self.name} serves", lambda: serves(self.address), self, seconds=seconds, poll=0.005)
         return time.monotonic() - self.started_at
 
     def restart(self) -> float:

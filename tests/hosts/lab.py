@@ -147,4 +147,6 @@ if __name__ == "__main__":
         start()
     except unittest.SkipTest as lack:
         sys.exit(f"tests/hosts/run: {lack}")
-    sys.exit(subprocess.run(bench_command(*sys.argv[1:])).returncode)
+    # The peers cannot be downloaded from here.
+    has_peers = any(word.startswith("--kine") for word in sys.argv)
+    sys.exit(subprocess.run(bench_command(*sys.argv[1:], *([] if has_peers else ["--no-peers"]))).returncode)

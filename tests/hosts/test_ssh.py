@@ -21,8 +21,10 @@ class Run(OnHosts):
             self.assertGreater(run["calls"], 0)
             self.assertGreater(run["shares"]["network"]["share"], 0)
             self.assertEqual("log_core" in run["shares"], server == "ringd")
+        self.assertEqual(len(results["io_drivers"]), 3)
+        self.assertLessEqual({*results["io_drivers"].values()}, {"io_uring", "epoll"})
         page = (self.folder / "report.html").read_text()
-        for text in ("Hardware", "What saturated", "run on one kernel"):
+        for text in ("Hardware", "What saturated", "run on one kernel", "The I/O driver of ringd is"):
             self.assertIn(text, page)
 
 

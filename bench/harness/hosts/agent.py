@@ -153,6 +153,12 @@ class Agent:
         os.environ.update(environment)
         return dict(gateway.count(address, prefix.encode()))
 
+    def listens(self, address: str) -> bool:
+        return gateway.listens(address)
+
+    def io_driver(self, name: str) -> str:
+        return machine.io_driver(self._processes[name].pid)
+
     def start_sampling(self, interval: float) -> None:
         if self._sampler:
             self._sampler.stop()

@@ -1,6 +1,7 @@
 """Builds the programs for the hosts, checks that they run there, and copies them."""
 
 import os
+import platform
 import shutil
 import struct
 import subprocess
@@ -32,7 +33,8 @@ class Program:
 
 RINGD = Program("ringd", "ringd", ("--help",), "data-dir")
 ETCD = Program("etcd", "etcd", ("--help",), "data-dir")
-LOADER = Program("ringd-bench", "loader", ("objects", "--help"), "--heartbeat-rate")
+LOADER = Program("ringd-bench", "loader", ("objects", "--help"), "--resume-watches")
+PEER_PROGRAMS = (Program("kine", "kine", ("--help",), "--endpoint"), Program("t4", "t4", ("run", "--help"), "data-dir"))
 
 
 def architecture_of(path: Path) -> str:
@@ -46,6 +48,8 @@ def architecture_of(path: Path) -> str:
 
 def for_this_machine(arguments: Namespace, program: Program) -> Path:
     given: Path | None = getattr(arguments, program.option)
+    if program in PEER_PROGRAMS:
+        return given or tool(program.name)
     return given or (tool("reference") if program is ETCD else built(arguments, program.name))
 
 
@@ -60,6 +64,11 @@ class StaticBuilds:
         given: Path | None = getattr(self.arguments, program.option)
         if given:
             return given
+        if program in PEER_PROGRAMS:
+            if architecture != platform.machine():
+                advice = f"pass a static one for {architecture} with --{program.option}, or --no-peers"
+                raise Failure(f"{program.name} is built only for this machine's architecture; {advice}")
+            return tool(program.name)
         if (program.name, architecture) not in self.paths:
             compiler = "go" if program is ETCD else "cargo"
             advice = f"pass a static {program.name} for {architecture} with --{program.option}"

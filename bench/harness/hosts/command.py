@@ -3,6 +3,9 @@
   scripts/bench hosts --members a,b,c --clients d --directory /mnt/ssd
   scripts/bench hosts        # divides this machine's cores among three members and a client
 
+Another 35 minutes compare one member on one core with the peers, kine and T4. `--only peers` selects that part, and a
+smoke test has it only if it is named.
+
 A host is whatever ssh accepts: a name, user@host, ssh://host:port or an alias. It needs Linux, Python 3.9 and a login
 without a prompt. A member listens on the address at which ssh reached its host, or on the one after a `=`, as in
 a=10.0.0.1. A host that is named several times divides its cores.
@@ -22,7 +25,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from .. import options
+from .. import options, peer_loads, peers
 from ..cluster import NAMES
 from ..figures import OURS, ROUNDS_MIN, SECONDS_MIN, Json
 from ..machine import WORK, Failure, git, results_folder, say
@@ -31,7 +34,7 @@ from ..options import Option, UsageError, at_least
 from ..runner import Settings
 from . import binaries, page, plan, preflight
 from .agent import STOP_SIGNALS
-from .binaries import ETCD, LOADER, RINGD, Program
+from .binaries import ETCD, LOADER, PEER_PROGRAMS, RINGD, Program
 from .connection import Host, HostLost, local_command, ssh_command
 from .deployment import DiskFilled, HostsRunner
 from .layout import Layout, Target, arrange, targets
@@ -39,7 +42,9 @@ from .layout import Layout, Target, arrange, targets
 THIS_MACHINE = Target("this machine")
 PORT_MAX = 65_535
 HOSTS: Json = {"type": targets, "metavar": "HOSTS"}
-PARTS = ("headlines", *(load.name for load in plan.HEADLINES.workloads), "latency", "cores")
+PARTS = ("headlines", *(load.name for load in plan.HEADLINES.workloads), "latency", "cores", peers.PART)
+PARTS += tuple(load.name for load in peer_loads.LOADS)
+ROUNDS_HELP = f"of each server in turn ({ROUNDS_MIN} for the headlines, {peer_loads.ROUNDS} beside the peers)"
 OPTIONS = (
     Option("--members", None, "the hosts of three members, separated by commas, or the host of one", **HOSTS),
     Option("--clients", None, "the hosts of the load generators", **HOSTS),
@@ -49,11 +54,12 @@ OPTIONS = (
     Option("--timeout", 30, "seconds after which a silent host is given up, and cleans up", type=at_least(3)),
     options.QUICK,
     Option("--seconds", SECONDS_MIN, "of each run", 0.5, type=at_least(0.1)),
-    options.rounds(ROUNDS_MIN, "of each server in turn, for the headlines", minimum=1),
+    Option("--rounds", None, ROUNDS_HELP, quick=1, type=at_least(1)),
     Option("--only", [], "a part, which may be repeated", action="append", choices=PARTS),
     options.OUTPUT,
     *options.BINARIES,
     options.program("--etcd", "the etcd to compare with, 3.6 or newer"),
+    *peers.OPTIONS,
     Option("--render", None, "only the report of an earlier results.json", type=Path, metavar="RESULTS"),
 )
 
@@ -93,27 +99,39 @@ def connected(commands: dict[str, list[str]], directory: str, timeout: int) -> I
             say(f"nothing is left on {', '.join(host.name for host in hosts.values() if host.directory)}")
 
 
-def install(layout: Layout, path_of: Callable[[Program, str], Path]) -> dict[str, str]:
-    """Copies the programs once all are known to fit. Returns their checksums."""
+def peer_programs(arguments: Namespace) -> tuple[Program, ...]:
+    return PEER_PROGRAMS if peers.are_wanted(arguments) else ()
+
+
+def install(arguments: Namespace, layout: Layout, path_of: Callable[[Program, str], Path]) -> Json:
+    """Copies the programs once all are known to fit. Returns their checksums, and the versions of the peers."""
     wanted = [(host, program) for host in layout.member_hosts for program in (RINGD, ETCD)]
     wanted += [(host, LOADER) for host in layout.client_hosts]
+    wanted += [(layout.members[0].host, program) for program in peer_programs(arguments)]
     copies = [(host, program, path_of(program, host.facts["architecture"])) for host, program in wanted]
     for copy in copies:
         binaries.check_architecture(*copy)
     for copy in copies:
         binaries.install(*copy)
     paths = {f"{program.name} for {host.facts['architecture']}": path for host, program, path in copies}
-    return {name: hashlib.sha256(path.read_bytes()).hexdigest() for name, path in paths.items()}
+    of_peers = {program.name: path for _, program, path in copies if program in PEER_PROGRAMS}
+    return {
+        "programs": {name: hashlib.sha256(path.read_bytes()).hexdigest() for name, path in paths.items()},
+        "peer_versions": peers.versions(of_peers) if of_peers else {},
+    }
 
 
 def try_servers(runner: HostsRunner) -> None:
-    """Starts each server once, and names etcd by the version that it reports."""
+    """Starts each server once, notes the I/O driver of ringd's members, and names etcd by the version it reports."""
     first = runner.layout.members[0]
     servers = runner.results["servers"] = {}
     for name in list(runner.programs):
         say(f"trying {name}")
         with runner.deploy(name) as deployment:
             about = {"version": deployment.status(first)["version"], "command": " ".join(runner.command(name, first))}
+            if name == OURS:
+                members = deployment.members
+                runner.results["io_drivers"] = {each.name: each.host.call("io_driver", each.name) for each in members}
         if name != OURS:
             name = f"{name} {about['version']}"
             runner.programs[name] = runner.programs.pop(ETCD.name)
@@ -125,7 +143,7 @@ def try_servers(runner: HostsRunner) -> None:
 
 
 def prepare(arguments: Namespace, layout: Layout, path_of: Callable[[Program, str], Path]) -> HostsRunner:
-    settings = Settings("quick" if arguments.quick else "default", arguments.seconds, arguments.rounds)
+    settings = Settings("quick" if arguments.quick else "default", arguments.seconds, arguments.rounds or ROUNDS_MIN)
     roles = [{"name": f"member {each.name}", "host": each.host.name, "cpus": each.cpus} for each in layout.members]
     roles += [{"name": "client", "host": each.host.name, "cpus": each.cpus} for each in layout.clients]
     results = preflight.check(layout, settings) | {
@@ -137,7 +155,7 @@ def prepare(arguments: Namespace, layout: Layout, path_of: Callable[[Program, st
         "settings": {"form": settings.form, "seconds": settings.seconds, "command": arguments.command},
         "ours": OURS,
         "roles": roles,
-        "programs": install(layout, path_of),
+        **install(arguments, layout, path_of),
         "checks": [],
     }
     programs: dict[str, tuple[object, ...]] = {OURS: (f"./{RINGD.name}",), ETCD.name: (f"./{ETCD.name}",)}
@@ -150,7 +168,8 @@ def prepare(arguments: Namespace, layout: Layout, path_of: Callable[[Program, st
 def compare(runner: HostsRunner, arguments: Namespace) -> int:
     runner.keep("hosts", arguments.output, unfinished=True)
     try:
-        plan.run(runner, tuple(arguments.only))
+        peer_rounds = (arguments.rounds or peer_loads.ROUNDS) if peers.are_wanted(arguments) else 0
+        plan.run(runner, tuple(arguments.only), peer_rounds)
         del runner.results["unfinished"]
         print(page.terminal(runner.results))
     finally:
@@ -165,7 +184,8 @@ def write(results: Json, output: Path) -> None:
 
 
 def run_here(arguments: Namespace) -> int:
-    paths = {program: binaries.for_this_machine(arguments, program) for program in (RINGD, ETCD, LOADER)}
+    programs = (RINGD, ETCD, LOADER, *peer_programs(arguments))
+    paths = {program: binaries.for_this_machine(arguments, program) for program in programs}
     network = enter_namespace()
     WORK.mkdir(parents=True, exist_ok=True)
     commands = {THIS_MACHINE.destination: local_command()}

@@ -11,6 +11,7 @@ from .. import gateway
 from ..certificates import certify
 from ..figures import OURS, Json
 from ..machine import Failure, temporary_directory
+from ..peers import PEERS
 from ..process import until
 from ..progress import Progress
 from ..runner import Runner
@@ -31,6 +32,7 @@ RESERVE_BYTES = 512 << 20
 MARGIN = 0.1
 SAMPLES = 40
 LATENCIES = ("p50_us", "p90_us", "p99_us")
+OF_FIRST_GENERATOR = ("heartbeats", "event_delay", "event_rate", "watches_cancelled")
 
 
 class DiskFilled(Exception):
@@ -69,7 +71,9 @@ class HostsRunner(Runner):
                 preflight.await_clock(host, made)
 
     def command(self, name: str, member: Member, cores: int | None = None) -> list[str]:
-        """The flags are the same for both servers, apart from those that divide a host among ringd's members."""
+        """The flags are the same for ringd and etcd, apart from those that divide a host among ringd's members."""
+        if peer := PEERS.get(name):
+            return [*map(str, self.programs[name]), *peer.arguments(member.endpoint, f"{member.name}/data", TLS_FILES)]
         url = f"https://{member.endpoint}"
         flags: Json = {
             "name": member.name,
@@ -129,9 +133,15 @@ class Deployment:
     def count(self, member: Member, prefix: bytes = gateway.KEYS) -> Json:
         return dict(self.layout.clients[0].host.call("count", member.endpoint, prefix.decode(), TLS_ENVIRONMENT))
 
+    def serves(self, member: Member) -> object:
+        """Raises `Failure` until it does."""
+        return (
+            self.layout.clients[0].host.call("listens", member.endpoint) if self.name in PEERS else self.count(member)
+        )
+
     def await_ready(self) -> None:
         def has_settled() -> bool:
-            return bool(self.exits() or [self.count(member) for member in self.members])
+            return bool(self.exits() or [self.serves(member) for member in self.members])
 
         try:
             until(f"{self.name} serves", has_settled, seconds=READY_SECONDS, poll=POLL_SECONDS)
@@ -234,9 +244,7 @@ def combine(reports: list[Json]) -> Json:
     Generators that end late have the server to themselves for a moment, so the sum of the rates may be too high by up
     to `skew`, which the report warns of."""
     ends = [each["ended"] for each in reports]
-    run: Json = {
-        key: reports[0][key] for key in ("heartbeats", "event_delay", "watches_cancelled") if key in reports[0]
-    }
+    run: Json = {key: reports[0][key] for key in OF_FIRST_GENERATOR if key in reports[0]}
     run |= {key: max(each[key] for each in reports) for key in LATENCIES}
     run |= {key: sum(each[key] for each in reports) for key in ("calls", "rate")}
     return run | {"generators": len(reports), "skew": (max(ends) - min(ends)) / reports[0]["seconds"]}

@@ -5,9 +5,10 @@ import statistics
 from collections.abc import Iterator
 from html import escape
 
-from .. import figures, report, tables
+from .. import figures, peer_loads, peers, report, tables
 from ..charts import Axis, Bar, Chart, Point, bars, lines
 from ..figures import OURS, SCALES, Figure, Json, Table, digits, median_and_range
+from ..machine import IO_URING
 from . import bottleneck, plan
 from .bottleneck import RESOURCES, SATURATED
 
@@ -38,15 +39,34 @@ def cell(run: Json, figure: Figure) -> str:
     return figures.cell([run], figure)
 
 
+def io_driver(results: Json) -> str:
+    """One name if all of ringd's members agree."""
+    drivers = results.get("io_drivers", {})
+    if len({*drivers.values()}) > 1:
+        return ", ".join(f"{driver} on member {member}" for member, driver in drivers.items())
+    return str(next(iter(drivers.values()), "unknown"))
+
+
+def io_driver_line(results: Json) -> str:
+    return f"The I/O driver of {OURS} is {io_driver(results)}."
+
+
+def peer_tables(results: Json) -> list[Table]:
+    measured = {name: about["runs"] for name, about in workloads(results, peers.PART).items()}
+    return peer_loads.tables(results, measured, "with mutual TLS")
+
+
 def warnings(results: Json) -> list[str]:
     found = list(results["warnings"])
     if results["settings"]["form"] == "quick":
         found.insert(0, "This is a smoke run: it shows that the comparison works, and its figures mean nothing.")
+    if any(driver != IO_URING for driver in results.get("io_drivers", {}).values()):
+        found.append(f"{OURS} has fallen back to epoll, which is slower. docs/start/install.md says how to avoid that.")
     if results.get("unfinished"):
         found.append("The comparison did not come to its end.")
     if failed := sum(not check["holds"] for check in results["checks"]):
         found.append(f"{failed} checks failed; they are listed at the end.")
-    runs = [run for _, _, each in all_runs(results, "headlines", "latency", "cores") for run in each]
+    runs = [run for _, _, each in all_runs(results, "headlines", "latency", "cores", peers.PART) for run in each]
     if stolen := sum(run["stolen_share"] > STOLEN_SHARE_MAX for run in runs):
         found.append(
             f"In {stolen} of {len(runs)} runs, a hypervisor took over {STOLEN_SHARE_MAX:.0%} of a host's CPUs."
@@ -76,6 +96,7 @@ def opening(results: Json) -> str:
     about = (
         f"{results['machine']['time']}, harness at {tables.commit_of(results)}",
         f"{OURS} and {results['references'][-1]} take turns on the same hosts, and both sync every acknowledged write.",
+        io_driver_line(results),
     )
     listed = "".join(f"<li>{escape(line)}</li>" for line in about)
     warned = "<br>".join(map(escape, warnings(results)))
@@ -115,14 +136,14 @@ def links(results: Json) -> Table:
 
 
 def saturation(results: Json) -> Table:
-    runs = all_runs(results, "headlines", "cores")
+    runs = all_runs(results, "headlines", "cores", peers.PART)
     rows = [[title, server, bottleneck.verdict(bottleneck.medians(each))] for title, server, each in runs]
     return Table("What saturated", SATURATION_METHOD, ["workload", "server", "saturated"], rows, texts=3)
 
 
 def use(results: Json) -> Table:
     rows = []
-    for title, server, runs in all_runs(results, "headlines", "cores"):
+    for title, server, runs in all_runs(results, "headlines", "cores", peers.PART):
         found = bottleneck.medians(runs)
         shares = [f"{math.floor(100 * found[each]['share'])} %" if each in found else "–" for each in RESOURCES]
         rows.append([title, server, *shares])
@@ -226,6 +247,7 @@ def html(results: Json) -> str:
         sheet(plan.HEADLINES.table(results)),
         report.section("Latency against offered load", latency, latency_charts(results)),
         report.section("Throughput against --cores", cores, core_charts(results)),
+        *map(sheet, peer_tables(results)),
         sheet(saturation(results)),
         sheet(use(results)),
         sheet(latency_table(results)),
@@ -237,5 +259,6 @@ def html(results: Json) -> str:
 
 
 def terminal(results: Json) -> str:
-    shown = (plan.HEADLINES.table(results), latency_table(results), saturation(results))
-    return "\n\n".join([*(tables.text_table(table) for table in shown if table.rows), "\n".join(warnings(results))])
+    shown = (plan.HEADLINES.table(results), latency_table(results), *peer_tables(results), saturation(results))
+    notes = "\n".join([io_driver_line(results), *warnings(results)])
+    return "\n\n".join([*(tables.text_table(table) for table in shown if table.rows), notes])

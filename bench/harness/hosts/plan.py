@@ -1,21 +1,23 @@
-"""The workloads, and the three groups in which the runner takes them: headlines, latency and cores."""
+"""The workloads, and the four groups in which the runner takes them: headlines, latency, cores and peers."""
 
 import abc
 import statistics
 import time
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from itertools import cycle
 
-from .. import figures
+from .. import figures, peer_loads, peers
 from ..figures import OURS, Figure, Json
 from ..machine import NotAvailable, say
 from ..object_runs import PODS, QUICK_FLAGS
 from ..objects import CANCELLED, HEARTBEAT_P99, INCOMPRESSIBLE
+from ..peer_loads import PeerLoad
 from ..progress import clock
 from ..runner import Runner
 from ..workloads import Group, Workload
-from . import bottleneck
+from . import bottleneck, preflight
 from .deployment import Deployment, Generator, HostsRunner
 from .layout import Client, Layout
 
@@ -175,6 +177,33 @@ class Gets(Load):
         )
 
 
+@dataclass(frozen=True, kw_only=True)
+class BesidePeers(Load):
+    load: PeerLoad
+
+    def warm_up(self, runner: Runner) -> float:
+        return self.load.warm_up(runner.settings)
+
+    def setup(self, runner: Runner, name: str) -> AbstractContextManager[Deployment]:
+        # The link is measured on the member's port, so before the member takes it.
+        runner.shared["floor"] = (
+            preflight.floor(on_hosts(runner).layout, runner.settings) if self.load.has_floor else {}
+        )
+        return super().setup(runner, name)
+
+    def run(self, runner: HostsRunner, deployment: Deployment) -> Json:
+        def generators(words: Sequence[object]) -> list[Generator]:
+            return [Generator(runner.layout.clients[0], [*words, "--address", deployment.members[0].endpoint])]
+
+        run = self.load.measure(
+            runner,
+            deployment.name,
+            untimed=lambda words: deployment.generate(generators(words), 0)[0],
+            timed=lambda words: deployment.measure(generators(words)),
+        )
+        return run | dict(runner.shared["floor"])
+
+
 def interleaved(slots: list[Client]) -> list[Client]:
     """Each client once before any twice, so that leaving out the last slots leaves out no client."""
     return [slots[at] for at in sorted(range(len(slots)), key=lambda at: slots[:at].count(slots[at]))]
@@ -225,13 +254,33 @@ def cores(layout: Layout, is_quick: bool) -> Group:
     return Group("cores", "Throughput against cores", figures.extent, [replace(w, servers=(OURS,)) for w in workloads])
 
 
-def run(runner: HostsRunner, only: tuple[str, ...]) -> None:
-    """`only` names groups or headlines. A curve has one round for each of its points."""
+def beside_peers(runner: HostsRunner, only: tuple[str, ...], rounds: int) -> tuple[Group, HostsRunner]:
+    """The group, and its runner, which has only the first member and the first client."""
+    servers = tuple(peer_loads.servers(runner.results))
+    loads = [
+        BesidePeers(each.name, each.title, each.shown, servers=servers, cores=1, load=each) for each in peer_loads.LOADS
+    ]
+    alone = replace(
+        runner,
+        settings=replace(runner.settings, only=only, rounds=rounds),
+        programs=runner.programs | {name: (f"./{peer.program}",) for name, peer in peers.PEERS.items()},
+        layout=Layout(runner.layout.members[:1], runner.layout.clients[:1]),
+    )
+    return Group(peers.PART, "Beside the peers", figures.extent, loads), alone
+
+
+def run(runner: HostsRunner, only: tuple[str, ...], peer_rounds: int) -> None:
+    """`only` names groups or their loads. A curve has one round for each of its points."""
     once = replace(runner.settings, rounds=1)
     headlines = {*only, *([FULL_LOAD.name] if "latency" in only else [])}
     steps = [(HEADLINES, replace(runner, settings=replace(runner.settings, only=tuple(headlines))))]
     for group in (latency(runner.settings.quick), cores(runner.layout, runner.settings.quick)):
         steps.append((group, replace(runner, settings=replace(once, only=only))))
+    if peer_rounds:
+        group, alone = beside_peers(runner, only, peer_rounds)
+        steps.append((group, alone))
+        for name in peers.PEERS:
+            runner.results["servers"][name] = {"command": " ".join(alone.command(name, alone.layout.members[0]))}
     runner.progress.began = time.monotonic()
     for group, each in steps:
         for load in group.selected(each.settings.only):

@@ -2,6 +2,7 @@
 
 import time
 
+from .. import peer_loads
 from ..figures import Json, digits
 from ..machine import Failure, say
 from ..runner import FREE_BYTES, Settings
@@ -28,12 +29,27 @@ def check(layout: Layout, settings: Settings) -> Json:
             raise Failure(f"{host.name}: {needed >> 30} GiB must be free in {place}, and {free >> 20} MiB are")
     links = check_ports(layout, QUICK_LINK_SECONDS if settings.quick else LINK_SECONDS)
     for host in layout.member_hosts:
-        sync = host.facts["sync"] = host.call("sync_latency", QUICK_SYNC_WRITES if settings.quick else SYNC_WRITES)
+        sync = host.facts["sync"] = measure_sync(host, settings)
         say(f"{host.name}: a sync takes {digits(sync['p50_us'])} µs at p50, and {digits(sync['p99_us'])} µs at p99")
     found = warnings(layout)
     for warning in found:
         say(f"warning: {warning}")
     return {"hosts": {host.name: host.facts for host in layout.hosts}, "links": links, "warnings": found}
+
+
+def measure_sync(host: Host, settings: Settings) -> Json:
+    return dict(host.call("sync_latency", QUICK_SYNC_WRITES if settings.quick else SYNC_WRITES))
+
+
+def floor(layout: Layout, settings: Settings) -> Json:
+    """Of a write from the first client to the first member, which must not be running."""
+    member = layout.members[0]
+    member.host.call("listen", member.address, [member.client_port])
+    try:
+        link = layout.clients[0].host.call("measure_link", member.address, member.client_port, 0)
+    finally:
+        member.host.call("stop_listening")
+    return peer_loads.floor(link, measure_sync(member.host, settings))
 
 
 def check_ports(layout: Layout, seconds: float) -> list[Json]:

@@ -10,6 +10,10 @@ best number of requests in flight. A round with over 2 % steal time is repeated,
 A step that measures latencies starts again with a lighter load if a server uses over 70 % of its core or falls behind.
 If the lightest load saturates a server too, PERF.md says so, and the step has no headline.
 
+The steps `peers-*` add about 35 minutes, and compare one member with kine and T4 too. Their tables are only printed and
+in tables.md. `--only peers` selects them all, and a smoke test has them only if they are named. A peer's round that
+ends in an error is named and not repeated, and its step goes on.
+
 Exits with 1 after such an error, or if a step is unfinished. A size that is not sustained is no error.
 """
 
@@ -19,12 +23,13 @@ import re
 import subprocess
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
-from .. import options, repeatable
+from .. import options, peers, repeatable
 from ..figures import OURS, Json
 from ..large_cluster import node_count
-from ..machine import Failure, results_folder
+from ..machine import Failure, io_driver, results_folder
 from ..options import Option
 from ..programs import built, tool
 from ..runner import Runner, Settings, require_machine
@@ -33,6 +38,7 @@ from .steps import Steps
 
 SETTLE_SECONDS = 2
 QUICK_NODES, QUICK_SECONDS = (60, 60), 1.0
+PARTS = (*(step.name for step in plan.STEPS), peers.PART)
 
 
 def size_pair(text: str) -> tuple[int, int]:
@@ -44,6 +50,7 @@ OPTIONS = (
     *options.BINARIES,
     options.program("--etcd", "etcd 3.6 or newer"),
     options.GO_BENCH,
+    *peers.OPTIONS,
     *(
         Option(f"--{step.name}-nodes", step.first_nodes, "of the first probes: RINGD,ETCD", QUICK_NODES, type=size_pair)
         for step in plan.LARGE
@@ -53,7 +60,7 @@ OPTIONS = (
     repeatable.NO_PROBES,
     repeatable.STEAL_RETRIES,
     Option("--minutes", 0.0, "skips what would end later"),
-    Option("--only", None, "a step; may be repeated", action="append", choices=[step.name for step in plan.STEPS]),
+    Option("--only", None, "a step; may be repeated", action="append", choices=PARTS),
     Option("--probe", False, "only probes the sizes of the large clusters"),
     options.QUICK,
     options.OUTPUT,
@@ -62,31 +69,44 @@ OPTIONS = (
 )
 
 
-def provide_binaries(arguments: argparse.Namespace, earlier: Json) -> Json:
-    """Completes the arguments from the earlier run, or by building. Returns each binary's path and checksum."""
+def selected_steps(arguments: argparse.Namespace) -> list[plan.Short | plan.Large]:
+    only = set(arguments.only or ())
+    if peers.PART in only:
+        only |= {step.name for step in plan.PEER_STEPS}
+    left_out = () if peers.are_wanted(arguments) else plan.PEER_STEPS
+    candidates = plan.LARGE if arguments.probe else plan.STEPS
+    return [step for step in candidates if step not in left_out and (not only or step.name in only)]
+
+
+def provide_binaries(arguments: argparse.Namespace, steps: list[plan.Short | plan.Large], earlier: Json) -> Json:
+    """Completes the arguments from the earlier run's binaries, or by building. Returns each one's path and checksum."""
     makers = {
-        "ringd": lambda: built(arguments, "ringd"),
-        "loader": lambda: built(arguments, "ringd-bench"),
-        "etcd": lambda: tool("reference"),
-        "apiserver_bench": lambda: tool("apiserver-bench"),
+        "ringd": partial(built, arguments, "ringd"),
+        "loader": partial(built, arguments, "ringd-bench"),
+        "etcd": partial(tool, "reference"),
     }
+    if any(step not in plan.PEER_STEPS for step in steps):
+        makers["apiserver_bench"] = partial(tool, "apiserver-bench")
+    if any(step in plan.PEER_STEPS for step in steps):
+        makers |= {program: partial(tool, program) for program in peers.PROGRAMS}
     paths = {
-        name: getattr(arguments, name) or (Path(earlier["binaries"][name]["path"]) if earlier else make())
+        name: getattr(arguments, name) or (Path(earlier[name]["path"]) if name in earlier else make())
         for name, make in makers.items()
     }
     vars(arguments).update(paths)
-    paths["steady_client"] = arguments.apiserver_bench.with_name("steady-client")
+    if "apiserver_bench" in paths:
+        paths["steady_client"] = arguments.apiserver_bench.with_name("steady-client")
     found = {}
     for name, path in paths.items():
         if not path.is_file():
             raise Failure(f"{path} does not exist")
         found[name] = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
-        if earlier and earlier["binaries"][name]["sha256"] != found[name]["sha256"]:
+        if name in earlier and earlier[name]["sha256"] != found[name]["sha256"]:
             raise Failure(f"{path} is not the binary that the run began with")
     return found
 
 
-def open_run(arguments: argparse.Namespace) -> Runner:
+def open_run(arguments: argparse.Namespace, steps: list[plan.Short | plan.Large]) -> Runner:
     earlier = publish.read(arguments.resume) if arguments.resume else {}
     if earlier and earlier["quick"] != arguments.quick:
         raise Failure("--resume needs --quick exactly if the run began with it")
@@ -94,7 +114,7 @@ def open_run(arguments: argparse.Namespace) -> Runner:
         raise Failure(f"{arguments.output} already has a run; pass --resume or another directory")
     form = "quick" if arguments.quick else "default"
     require_machine(form)
-    binaries = provide_binaries(arguments, earlier)
+    binaries = provide_binaries(arguments, steps, earlier.get("binaries", {}))
     # Except in a smoke test, each step has its own seconds and rounds.
     settings = Settings(form, QUICK_SECONDS, rounds=1, settle_seconds=SETTLE_SECONDS, minutes=arguments.minutes)
     runner = Runner.open(arguments, {OURS: arguments.ringd}, settings)
@@ -102,19 +122,29 @@ def open_run(arguments: argparse.Namespace) -> Runner:
     if earlier and any(machine[fact] != earlier["machine"][fact] for fact in ("cpu", "cores", "network")):
         raise Failure("the run began on another machine or network")
     runner.add_reference(arguments.etcd)
+    # Three members need the most locked memory, for lack of which ringd falls back to epoll.
+    with runner.cluster(OURS) as cluster:
+        driver = ", ".join(sorted({io_driver(member.process.pid) for member in cluster.members}))
+    if earlier.get("io_driver", driver) != driver:
+        raise Failure(f"the run began with ringd on {earlier['io_driver']}, and now ringd uses {driver}")
     version = re.search(r"ringd-\S+", subprocess.check_output([arguments.ringd, "--version"], text=True))
     results = earlier or {
         "format": publish.FORMAT,
         "quick": arguments.quick,
         "machine": machine,
         "version": version[0] if version else "unknown version",
-        "binaries": binaries,
+        "io_driver": driver,
         "references": runner.results["references"],
         "commands": [],
         "steps": {},
         "finished": [],
         "failures": [],
     }
+    results["binaries"] = results.get("binaries", {}) | binaries
+    if any(step in plan.PEER_STEPS for step in steps):
+        paths = {program: getattr(arguments, program) for program in peers.PROGRAMS}
+        runner.programs |= {name: (paths[peer.program],) for name, peer in peers.PEERS.items()}
+        results["peer_versions"] = peers.versions(paths)
     results["commands"].append(arguments.command)
     folder = results_folder(publish.FOLDER, arguments.resume.parent if earlier else arguments.output)
     print(f"{machine['load_at_start']:.1f} cores are busy; results go to {folder}", file=sys.stderr)
@@ -126,12 +156,12 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.render:
         print(publish.write(publish.read(arguments.render)))
         return 0
-    runner = open_run(arguments)
+    steps = selected_steps(arguments)
+    runner = open_run(arguments, steps)
     results, folder = runner.results, runner.output
-    candidates = plan.LARGE if arguments.probe else plan.STEPS
-    steps = [step for step in candidates if not arguments.only or step.name in arguments.only]
     Steps(runner, arguments).run(steps)
-    tables = "\n\n".join(filter(None, [*report.perf_regions(results).values(), report.disturbed_rounds(results)]))
+    parts = [*report.perf_regions(results).values(), report.peer_tables(results), report.disturbed_rounds(results)]
+    tables = "\n\n".join(filter(None, parts))
     print(tables)
     (folder / "tables.md").write_text(f"{tables}\n")
     (folder / "headlines.svg").write_text(report.headline_image(results))

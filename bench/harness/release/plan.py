@@ -1,18 +1,23 @@
 """The steps of a release run. Budgets are in seconds on two slow cores, for three rounds of all servers, with setup."""
 
-from collections.abc import Mapping
-from contextlib import AbstractContextManager
+import os
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import Any
 
-from .. import apiserver, neighbours, objects
+from .. import apiserver, neighbours, objects, peer_loads
 from ..cluster import Cluster, endpoints
 from ..figures import Json
+from ..hosts import probe
 from ..leader_faults import Client, Fault, freeze, kill_and_restart, restart_all
+from ..machine import sync_latency
 from ..object_runs import Updates
+from ..peer_loads import PeerLoad
 from ..runner import Runner
-from ..server import Server
+from ..server import LOAD_CORE, SERVER_CORE, Server, free_ports
 from ..workloads import SHALLOW, VALUE_BYTES, Workload
 from .saturation import with_server_busy
 
@@ -50,6 +55,8 @@ class Short:
     is_timed: bool = True
     # Whether each server gets the number of requests in flight that suits it best.
     is_probed: bool = False
+    # Such a step has the rounds of a headline, and at most its seconds.
+    has_peers: bool = False
 
 
 @dataclass(frozen=True)
@@ -67,10 +74,12 @@ class Large:
     is_optional: bool = False
 
 
-class SinglePuts(Workload[Server]):
+class OnOneMember(Workload[Server]):
     def setup(self, runner: Runner, name: str) -> AbstractContextManager[Server]:
         return runner.server(name)
 
+
+class SinglePuts(OnOneMember):
     def measure(self, runner: Runner, server: Server) -> Json:
         # The generator itself fails unless the revision has risen by exactly its acknowledged writes.
         return server.load("put", *SHALLOW, "--value-bytes", VALUE_BYTES, "--seconds", runner.settings.seconds)
@@ -95,6 +104,38 @@ class Paced(Updates):
     def measure(self, runner: Runner, cluster: Cluster) -> Json:
         run = self.update(runner, cluster, "--endpoints", endpoints(cluster.members), "--rate", self.rate)
         return run | {"is_behind": run["rate"] < SERVED_MIN * self.rate}
+
+
+@dataclass(frozen=True)
+class BesidePeers(OnOneMember):
+    load: PeerLoad
+
+    def measure(self, runner: Runner, server: Server) -> Json:
+        def generate(words: Sequence[object]) -> Json:
+            return server.load(*words)
+
+        floor = peer_loads.floor(loopback_link(), sync_latency(server.directory)) if self.load.has_floor else {}
+        return self.load.measure(runner, server.name, generate, generate) | floor
+
+
+def loopback_link() -> Json:
+    """From the load generator's core to the server's."""
+
+    def on_core[Result](core: str, work: Callable[[], Result]) -> Result:
+        # The affinity is that of the pool's thread, and of the threads that it starts.
+        with ThreadPoolExecutor(1, initializer=os.sched_setaffinity, initargs=(0, {int(core)})) as pool:
+            return pool.submit(work).result()
+
+    [port] = free_ports(1)
+    with closing(probe.Listeners()) as listeners:
+        on_core(SERVER_CORE, partial(listeners.open, "127.0.0.1", port))
+        return on_core(LOAD_CORE, partial(probe.measure, "127.0.0.1", port, 0))
+
+
+def beside_peers(load: PeerLoad) -> Short:
+    budget = 330 if load.compacts else 240
+    workloads = {"": BesidePeers(load.name, load.title, load.shown, load)}
+    return Short(load.name, budget, workloads, seconds=peer_loads.SECONDS, is_optional=True, has_peers=True)
 
 
 def reads(members: int, load: str) -> Short:
@@ -131,6 +172,7 @@ STORE: dict[str, Workload[Any]] = {"": objects.STORE, "import": objects.IMPORT}
 THREE = Large("three", 1510, "Three members, mutual TLS, ten minutes", 3, 600, 120, (50_000, 1_500))
 SINGLE = Large("single", 465, "One member, two minutes", 1, 120, 40, (130_000, 4_500))
 LARGE = (THREE, SINGLE)
+PEER_STEPS = tuple(map(beside_peers, peer_loads.LOADS))
 STEPS: tuple[Short | Large, ...] = (
     first_unsaturated(reads(3, "three members"), reads(1, "one member")),
     Short("pods", 200, {"": objects.CLUSTER}, PODS, seconds=8, has_epoll=True, is_headline=True, is_probed=True),
@@ -147,4 +189,5 @@ STEPS: tuple[Short | Large, ...] = (
     Short(
         "incompressible", 150, {"": INCOMPRESSIBLE}, PODS, seconds=8, is_optional=True, is_headline=True, is_probed=True
     ),
+    *PEER_STEPS,
 )

@@ -4,7 +4,7 @@ import statistics
 from dataclasses import dataclass, replace
 from decimal import ROUND_DOWN, Context
 
-from .. import charts, figures, tables
+from .. import charts, figures, peer_loads, tables
 from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits, markdown_table
 from ..large_cluster import is_sustained
 from ..repeatable import CONNECTIONS, paired_ratios, steal_note
@@ -231,6 +231,20 @@ def large_table(results: Json, step: plan.Large) -> str:
     return markdown_table([step.title, *names], [size, *usage, *bounds])
 
 
+def peer_tables(results: Json) -> str:
+    """They are in no region of PERF.md. Empty if no step with the peers has begun."""
+    begun = [step.name for step in plan.PEER_STEPS if step.name in results["steps"]]
+    measured = {name: results["steps"][name] for name in begun if name in results["finished"]}
+    parts = []
+    for table in peer_loads.tables(results, measured, "without TLS"):
+        parts += [table.method, markdown_table(table.headings, table.rows)]
+    errors = [each for each in results["failures"] if each["title"].partition(" ")[0] in begun]
+    parts.append("\n".join(f"* {each['title']}: {each['error'].partition('\n')[0]}" for each in errors))
+    if unfinished := [name for name in begun if name not in measured]:
+        parts.append(f"unfinished steps with the peers: {', '.join(unfinished)}")
+    return "\n\n".join(filter(None, parts))
+
+
 def disturbed_rounds(results: Json) -> str:
     return steal_note({step: sum(runs.values(), []) for step, runs in results["steps"].items()})
 
@@ -239,12 +253,15 @@ def machine_list(results: Json) -> str:
     machine = results["machine"]
     run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
     lines = [*tables.hardware_lines(results), run]
+    if driver := results.get("io_driver"):
+        lines.append(f"ringd's I/O driver: {driver}")
     for step, found in results.get("probes", {}).items():
         chosen = ", ".join(f"{name} {CONNECTIONS * each['streams']}" for name, each in found.items())
         lines.append(f"requests in flight for {step}, chosen by probes: {chosen}")
     if saturated := saturated_steps(results):
         lines.append(f"latencies of a saturated server: {', '.join(saturated)}")
-    if unfinished := [step.name for step in plan.STEPS if step.name not in results["finished"]]:
+    published = [step for step in plan.STEPS if step not in plan.PEER_STEPS]
+    if unfinished := [step.name for step in published if step.name not in results["finished"]]:
         lines.append(f"unfinished steps: {', '.join(unfinished)}")
     if results["failures"]:
         lines.append(f"attempts that ended in an error: {', '.join(each['title'] for each in results['failures'])}")

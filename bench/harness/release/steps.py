@@ -12,6 +12,7 @@ from ..figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, Json
 from ..large_cluster import describe
 from ..machine import Failure, say
 from ..object_runs import Pods
+from ..peers import PEERS
 from ..progress import clock
 from ..runner import Runner, Settings
 from ..workloads import Round
@@ -49,12 +50,14 @@ class Steps:
     def settings(self, step: Short) -> Settings:
         if self.runner.settings.quick:
             return self.runner.settings
-        rounds = self.arguments.rounds if step.is_headline else ROUNDS_MIN
+        rounds = self.arguments.rounds if step.is_headline or step.has_peers else ROUNDS_MIN
         seconds = self.arguments.seconds if step.is_headline and step.is_timed else step.seconds
+        if step.has_peers:
+            seconds = min(seconds, self.arguments.seconds)
         return replace(self.runner.settings, seconds=seconds, rounds=rounds, keys=step.pods)
 
     def names(self, step: Short) -> list[str]:
-        return [OURS, self.etcd, *([OURS_ON_EPOLL] if step.has_epoll else [])]
+        return [OURS, self.etcd, *([OURS_ON_EPOLL] if step.has_epoll else []), *(PEERS if step.has_peers else [])]
 
     def has_probes(self, step: Short) -> bool:
         return step.is_probed and not self.arguments.no_probes and not self.runner.settings.quick
@@ -128,7 +131,10 @@ class Steps:
             for name in names * settings.rounds:
                 title = f"{step.name} on {name}"
                 measure = partial(self.guard.measure, title, partial(measure_round, runner, chosen[name], name))
-                if not (run := self.repeated(title, seconds_max, measure)):
+                # A peer that loses events is a result, which must not be repeated away or cost the others' figures.
+                if not (run := (self.attempt if name in PEERS else self.repeated)(title, seconds_max, measure)):
+                    if name in PEERS:
+                        continue
                     return False
                 if step.lighter and is_saturated(run) and not settings.quick:
                     self.log(f"{title}: saturated with {step.load}; starting again with {step.lighter.load}")
