@@ -17,7 +17,7 @@ from .hosts import binaries, deployment, page
 from .hosts import plan as hosts_plan
 from .machine import Failure
 from .options import UsageError
-from .release import command, plan, report, steps
+from .release import command, plan, publish, report, steps
 from .runner import Settings
 from .server import Place, Server
 from .test_hosts import arranged
@@ -195,6 +195,10 @@ class Reports(unittest.TestCase):
         figures, servers = page.peer_tables(self.results | {"peers": {"workloads": workloads}})
         self.assertEqual(figures.rows[0][-3:], ["–", "–", "3× (T4)"])
         self.assertEqual(servers.rows[-1][-1], "in 0 of 2 rounds with watches")
+
+    def test_run_of_only_the_peers_cannot_empty_the_published_tables(self) -> None:
+        self.assertIsNone(publish.refusal(self.results))
+        self.assertIn("no finished step", str(publish.refusal(self.results | {"finished": [WRITERS.name]})))
 
     def test_unfinished_step_is_named_and_has_no_figures(self) -> None:
         self.results["finished"].remove(WRITERS.name)

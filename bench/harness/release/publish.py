@@ -30,7 +30,8 @@ def refusal(results: Json) -> str | None:
         return "it is a smoke test"
     if results["machine"]["network"] != ISOLATED:
         return "it had no network namespace of its own, with cubic"
-    return None if results["finished"] else "it has no finished step"
+    published = {*results["finished"]} - {step.name for step in plan.PEER_STEPS}
+    return None if published else "it has no finished step whose figures PERF.md shows"
 
 
 def is_complete(results: Json) -> bool:
