@@ -4,6 +4,9 @@
 //! exhausted, one read at a time may overdraw it while the others wait, so that reads cannot deadlock on each other's
 //! memory. No read alone gets more than the budget, so together they stay within the class.
 //!
+//! Read-ahead may borrow what the reads leave of the budget. That *spare* memory comes from the class's other half and
+//! does not count against the budget, so only a read that overdraws can have to wait for it.
+//!
 //! Scans of the whole store reserve a fixed amount each. Backups may take half of the budget, and so may the other
 //! scans; further ones wait in their `scan_queue`.
 
@@ -32,6 +35,8 @@ struct ReadMemoryBudgetState {
     /// The scans of one kind that may run at once.
     scans_max: usize,
     used: AtomicUsize,
+    /// The bytes of all [`SpareMemory`], which are not part of `used`.
+    spare: AtomicUsize,
     /// The part of `used` that is kept for clients that have stopped reading.
     stalled: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
@@ -43,6 +48,11 @@ struct ReadMemoryBudgetState {
 impl ReadMemoryBudgetState {
     fn max(&self) -> usize {
         (self.pool.reachable(Class::Reads) / 2).max(self.message_bytes)
+    }
+
+    /// The most spare memory that may be held now.
+    fn spare_max(&self) -> usize {
+        (self.pool.reachable(Class::Reads) / 2).saturating_sub(self.used.load(Ordering::Relaxed))
     }
 
     fn release(&self, bytes: usize) {
@@ -89,6 +99,42 @@ pub(crate) struct ReadMemoryReservation {
     exceeds: bool,
 }
 
+/// Memory for read-ahead, which no read waits for. It is released on drop.
+#[derive(Debug)]
+pub(super) struct SpareMemory {
+    shared: Arc<ReadMemoryBudgetState>,
+    bytes: usize,
+}
+
+impl SpareMemory {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes `bytes` more if they are spare now, and returns whether it has.
+    pub(super) fn grow(&mut self, bytes: usize) -> bool {
+        let ReadMemoryBudgetState { pool, spare, .. } = &*self.shared;
+        let max = self.shared.spare_max();
+        let within = |spare: usize| spare.checked_add(bytes).filter(|spare| *spare <= max);
+        if spare.try_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
+            return false;
+        }
+        if !pool.try_take(Class::Reads, bytes) {
+            spare.fetch_sub(bytes, Ordering::Relaxed);
+            return false;
+        }
+        self.bytes += bytes;
+        true
+    }
+}
+
+impl Drop for SpareMemory {
+    fn drop(&mut self) {
+        self.shared.pool.release(Class::Reads, self.bytes);
+        self.shared.spare.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 /// Counts a reservation among those of stalled clients, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct StalledReservation {
@@ -113,6 +159,7 @@ impl ReadMemoryBudget {
                 message_bytes,
                 scans_max,
                 used: AtomicUsize::new(0),
+                spare: AtomicUsize::new(0),
                 stalled: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
                 scans: [ScanTickets::new(scans_max), ScanTickets::new(scans_max)],
@@ -127,6 +174,19 @@ impl ReadMemoryBudget {
             bytes: 0,
             exceeds: false,
         }
+    }
+
+    /// Creates an empty holding of spare memory.
+    pub(super) fn spare(&self) -> SpareMemory {
+        SpareMemory {
+            shared: self.shared.clone(),
+            bytes: 0,
+        }
+    }
+
+    /// The spare memory that would be available after its holders had released `released` bytes.
+    pub(super) fn spare_bytes(&self, released: usize) -> usize {
+        (self.shared.spare_max() + released).saturating_sub(self.shared.spare.load(Ordering::Relaxed))
     }
 
     /// The largest memory reservation that one read may have, in bytes. It falls when the index fills the pool.
@@ -155,8 +215,13 @@ impl ReadMemoryBudget {
     }
 
     /// Total bytes reserved by all reads.
-    pub(crate) fn used(&self) -> usize {
+    fn used(&self) -> usize {
         self.shared.used.load(Ordering::Relaxed)
+    }
+
+    /// The reserved bytes and the spare memory that is in use.
+    pub(crate) fn held(&self) -> usize {
+        self.used() + self.shared.spare.load(Ordering::Relaxed)
     }
 }
 
@@ -301,6 +366,24 @@ mod tests {
         drop((first, third));
         assert_eq!(memory.used(), 0);
         assert_eq!(memory.grant().grow(100), MemoryReserveResult::Granted);
+    }
+
+    #[test]
+    fn spare_memory_is_what_the_reads_leave_and_delays_only_an_overdraft() {
+        let memory = fixed(100);
+        let mut first = memory.grant();
+        let mut second = memory.grant();
+        let mut spare = memory.spare();
+        assert!(spare.grow(100) && !memory.spare().grow(1));
+        assert!(memory.is_plentiful());
+        assert_eq!(first.grow(70), MemoryReserveResult::Granted);
+        assert_eq!(second.grow(100), MemoryReserveResult::Busy);
+        assert_eq!((memory.spare_bytes(0), memory.spare_bytes(100)), (0, 30));
+        spare = memory.spare();
+        assert!(!spare.grow(31) && spare.grow(30));
+        assert_eq!(second.grow(100), MemoryReserveResult::Granted);
+        drop((first, second, spare));
+        assert_eq!(memory.shared.pool.used(Class::Reads), 0);
     }
 
     #[test]

@@ -8,10 +8,13 @@
 //! Ranges enter at `range`, and transactions and writes at `buffered`. `point` is the batched fast path of `range` for
 //! gets from memory. `long_txn` evaluates a streamed transaction, and `range_stream` is always streamed.
 //!
-//! They get their records from `records` and `read_ahead`, within the budget of `memory`. Backups, hashes and usage
-//! reports read the whole store, and take turns in a `scan_queue`.
+//! They get their records from `records` and `read_ahead`, within the budget of `memory`. Where small records are
+//! scattered, `gather` reads further ahead. Backups, hashes and usage reports read the whole store, and take turns in a
+//! `scan_queue`.
 
 pub(super) mod buffered;
+mod gather;
+mod gathered;
 mod lengths;
 mod long_txn;
 pub mod memory;

@@ -126,14 +126,7 @@ impl ResponsePartWriter<'_> {
             }
             let seen = view.get_or_insert_with(|| cx.view());
             let available = self.available();
-            left -= (walk.batch).put(
-                seen,
-                &mut cx.pages().cache(),
-                walk.projection,
-                left,
-                available,
-                &mut self.part,
-            );
+            left -= (walk.batch).put(seen, cx.pages(), walk.projection, left, available, &mut self.part);
             if left == 0 {
                 break;
             }

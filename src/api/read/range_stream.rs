@@ -76,7 +76,7 @@ async fn send_stream(
             Some(walk) => walk,
             None => Box::pin(range.next_pass(cx, &mut memory)).await?,
         };
-        let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
+        let EncodedRangeSize { rows, length, end } = measure(cx, &walk, chunk_bytes).await?;
         let mut first = Vec::new();
         let mut tail = Vec::new();
         if let Some((more, count)) = end.filter(|_| range.is_done()) {

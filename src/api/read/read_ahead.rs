@@ -1,6 +1,6 @@
 //! Read-ahead for scans and lists. Without it, they read one page for each iteration of a busy event loop.
 
-use super::records::{KeyValueReadError, PageReader, record_id};
+use super::records::{KeyValueReadError, PageReader, Records, record_id};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_storage::limits::pages::{SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART, SCAN_READ_AHEAD_PAGES};
@@ -61,10 +61,15 @@ impl ScanReadAhead {
     }
 }
 
-/// How many of these pages may be read ahead. More could evict each other from the cache before they are used.
+/// The bytes that may be read ahead. More pages could evict each other from the cache before they are used.
+fn bytes_max(reader: &PageReader) -> usize {
+    reader.cache().usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART
+}
+
+/// How many of these pages may be read ahead.
 fn fitting(reader: &PageReader, pages: &[PageAddress]) -> usize {
     let mut bytes = 0;
-    let bytes_max = reader.cache().usage().capacity.min(SCAN_CACHE_BYTES) / SCAN_READ_AHEAD_CACHE_PART;
+    let bytes_max = bytes_max(reader);
     let fits = |page: &&PageAddress| {
         bytes += page.length();
         bytes <= bytes_max
@@ -72,30 +77,53 @@ fn fitting(reader: &PageReader, pages: &[PageAddress]) -> usize {
     pages.iter().take_while(fits).count()
 }
 
-/// If the first of these records needs the disk, loads one missing page for each of as many as fit. Returns the number
-/// of pages requested.
+/// The first page that a read of this record would have to load; overflow pages count only `with_value`.
+pub(super) fn missing_page(
+    reader: &PageReader,
+    view: &View,
+    revision: Revision,
+    with_value: bool,
+) -> Option<PageAddress> {
+    if Records::with_gathered(view, reader).bytes(revision).is_some() {
+        return None;
+    }
+    (view.pages).missing_page(&mut reader.cache(), record_id(revision), with_value)
+}
+
+/// If the first of these records needs the disk, loads one missing page for each of as many as fit. Returns the bytes
+/// of the pages requested.
 pub(super) async fn load_records(
     reader: &PageReader,
     view: &View,
     revisions: impl Iterator<Item = Revision>,
     with_values: bool,
 ) -> usize {
-    let missing_page = |revision: Revision| match view.window.event(revision) {
-        Some(_) => None,
-        None => (view.pages).missing_page(&mut reader.cache(), record_id(revision), with_values),
-    };
-    let mut missing = revisions.map(missing_page);
+    let mut missing = revisions.map(|revision| missing_page(reader, view, revision, with_values));
     let Some(first) = missing.next().flatten() else {
         return 0;
     };
-    let mut pages = vec![first];
-    for page in missing.flatten() {
-        if !pages.contains(&page) {
-            pages.push(page);
+    load_missing(reader, view, std::iter::once(first).chain(missing.flatten())).await
+}
+
+/// Loads as many of these pages as fit, each once. Returns the bytes of the pages requested.
+pub(super) async fn load_missing(
+    reader: &PageReader,
+    view: &View,
+    missing: impl Iterator<Item = PageAddress>,
+) -> usize {
+    let bytes_max = bytes_max(reader);
+    let mut bytes = 0;
+    let mut pages = Vec::new();
+    for page in missing {
+        if pages.iter().rev().any(|earlier| *earlier == page) {
+            continue;
         }
+        if bytes + page.length() > bytes_max {
+            break;
+        }
+        bytes += page.length();
+        pages.push(page);
     }
-    let count = fitting(reader, &pages);
-    pages.truncate(count);
     reader.prefetch(view, pages).await;
-    count
+    bytes
 }

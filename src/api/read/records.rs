@@ -2,6 +2,7 @@
 //!
 //! Recent records are borrowed from memory. A serve core reads the others asynchronously into its own page cache.
 
+use super::gathered::GatheredRecords;
 use super::plan::{MissingPage, Obstacle};
 use bytes::Bytes;
 use ringd_disk::buffer::AlignedBuffer;
@@ -20,12 +21,15 @@ use std::cell::{RefCell, RefMut};
 use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 /// Leaves read ahead for a short range while the page cache has free capacity.
 const API_READ_AHEAD_PAGES: usize = 8;
 /// Largest store in which range requests read leaf pages ahead. In a larger one, read-ahead would saturate the disk and
 /// delay random gets by many seconds.
 const API_READ_AHEAD_STORE_BYTES: u64 = 1 << 30;
+/// Gathered records are freed once they have not been used for one or two of these intervals.
+const GATHERED_IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The bytes in the serve cores' page caches that the resident set holds too.
 pub(crate) static SHARED_PAGE_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -47,6 +51,7 @@ pub(crate) enum KeyValueReadError {
 pub struct PageReader {
     cache: Rc<RefCell<PageCache>>,
     cache_bytes: usize,
+    gathered: Rc<RefCell<Option<Rc<GatheredRecords>>>>,
     file: PageFileReader,
 }
 
@@ -56,6 +61,7 @@ impl PageReader {
         PageReader {
             cache: Rc::new(RefCell::new(PageCache::for_requests(cache_bytes))),
             cache_bytes,
+            gathered: Rc::default(),
             file,
         }
     }
@@ -76,8 +82,38 @@ impl PageReader {
         PageReader {
             cache: Rc::new(RefCell::new(PageCache::new(cache_bytes))),
             cache_bytes,
+            gathered: Rc::default(),
             file: self.file.clone(),
         }
+    }
+
+    /// The records that were gathered for a long read. They must not be held while waiting for a client.
+    pub(super) fn gathered(&self) -> Option<Rc<GatheredRecords>> {
+        self.gathered.borrow().clone()
+    }
+
+    pub(super) fn drop_gathered(&self) {
+        self.gathered.take();
+    }
+
+    /// Keeps these records until others replace them, or until no read uses them any more.
+    pub(super) fn keep_gathered(&self, records: GatheredRecords) {
+        let records = Rc::new(records);
+        let kept = Rc::downgrade(&records);
+        let slot = self.gathered.clone();
+        slot.replace(Some(records));
+        serve::spawn(async move {
+            loop {
+                serve::sleep(GATHERED_IDLE_INTERVAL).await;
+                let is_kept = |records: &&Rc<GatheredRecords>| Rc::as_ptr(records) == kept.as_ptr();
+                let was_used = slot.borrow().as_ref().filter(is_kept).map(|kept| kept.take_was_used());
+                match was_used {
+                    Some(true) => {}
+                    Some(false) => return drop(slot.take()),
+                    None => return,
+                }
+            }
+        });
     }
 
     /// Runs `read`, loading each page that it misses and retrying.
@@ -258,6 +294,7 @@ pub(super) fn encoded_length(head: &KeyVersionHeader<'_>, value_length: usize) -
 /// The records of one view: the recent ones in memory, and those fetched from the page store so far.
 pub(crate) struct Records<'v> {
     view: &'v View,
+    gathered: Option<Rc<GatheredRecords>>,
     fetched: FxHashMap<Revision, Bytes>,
 }
 
@@ -266,7 +303,16 @@ impl<'v> Records<'v> {
     pub(super) fn resident(view: &'v View) -> Records<'v> {
         Records {
             view,
+            gathered: None,
             fetched: FxHashMap::default(),
+        }
+    }
+
+    /// Like [`Self::resident`], with the records that `pages` has gathered.
+    pub(super) fn with_gathered(view: &'v View, pages: &PageReader) -> Records<'v> {
+        Records {
+            gathered: pages.gathered(),
+            ..Records::resident(view)
         }
     }
 
@@ -338,10 +384,9 @@ impl<'v> Records<'v> {
 
     /// The encoded `KeyValue`; `None` when it has to be fetched.
     pub(crate) fn bytes(&self, revision: Revision) -> Option<&[u8]> {
-        match self.view.window.event(revision) {
-            Some(event) => Some(event),
-            None => self.fetched.get(&revision).map(|bytes| &bytes[..]),
-        }
+        (self.view.window.event(revision))
+            .or_else(|| self.gathered.as_ref()?.get(revision))
+            .or_else(|| self.fetched.get(&revision).map(|bytes| &bytes[..]))
     }
 }
 
@@ -369,7 +414,6 @@ mod tests {
     use std::ops::ControlFlow;
     use std::path::{Path, PathBuf};
     use std::sync::mpsc;
-    use std::time::Duration;
 
     const BOUND: Duration = Duration::from_secs(20);
 

@@ -6,6 +6,7 @@ use crate::read::lengths::RecordLengths;
 use crate::read::read_ahead;
 use crate::read::records::{PageReader, Records, encoded_length, record_id};
 use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};
 use ringd_storage::pages::prefetch::prefetch_bytes;
@@ -41,8 +42,8 @@ pub(crate) struct KeyValueBatch {
 
 /// A key version that is in memory.
 enum InMemoryKeyValue<'v> {
-    /// An encoded record in the in-memory event window.
-    Recent(&'v [u8]),
+    /// A record of the event window, or a gathered one.
+    Encoded(&'v [u8]),
     /// A key version in the page cache.
     Stored(StoredKeyVersion),
 }
@@ -50,21 +51,21 @@ enum InMemoryKeyValue<'v> {
 impl InMemoryKeyValue<'_> {
     fn length(&self) -> usize {
         match self {
-            InMemoryKeyValue::Recent(bytes) => bytes.len(),
+            InMemoryKeyValue::Encoded(bytes) => bytes.len(),
             InMemoryKeyValue::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
         }
     }
 
     fn prefetch(&self) {
         match self {
-            InMemoryKeyValue::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
+            InMemoryKeyValue::Encoded(bytes) => prefetch_bytes(bytes, ROW_LINES),
             InMemoryKeyValue::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
         }
     }
 
     fn put(&self, tag: u8, part: &mut Vec<u8>) {
         match self {
-            InMemoryKeyValue::Recent(bytes) => encode::put_field(part, tag, bytes),
+            InMemoryKeyValue::Encoded(bytes) => encode::put_field(part, tag, bytes),
             InMemoryKeyValue::Stored(record) => {
                 let fields = KeyValueView::of_stored(&record.view());
                 encode::put_field_head(part, tag, fields.encoded_length());
@@ -132,12 +133,19 @@ impl KeyValueBatch {
 
     /// If the next key-value needs the disk, reads ahead for the rest of the batch. Returns whether it did.
     pub(super) async fn read_ahead(&mut self, reader: &PageReader, view: &View, with_values: bool) -> bool {
-        let unknown = self.rows.iter().filter(|row| self.known_length(row).is_none());
-        let revisions = unknown.map(|row| row.revision);
         let has_read = self.read_aheads < API_WALK_READ_AHEADS
-            && read_ahead::load_records(reader, view, revisions, with_values).await > 0;
+            && read_ahead::load_records(reader, view, self.unknown().flatten(), with_values).await > 0;
         self.read_aheads += usize::from(has_read);
         has_read
+    }
+
+    pub(super) fn revisions(&self) -> Vec<Revision> {
+        self.rows.iter().map(|row| row.revision).collect()
+    }
+
+    /// The revision of each key-value, or `None` if the index has supplied its length.
+    pub(super) fn unknown(&self) -> impl Iterator<Item = Option<Revision>> {
+        (self.rows.iter()).map(|row| self.known_length(row).is_none().then_some(row.revision))
     }
 
     /// Drops the reference to the current leaf page, before waiting for the client.
@@ -158,16 +166,19 @@ impl KeyValueBatch {
     pub(super) fn next_length(
         &mut self,
         view: &View,
-        cache: &mut PageCache,
+        pages: &PageReader,
         projection: ResponseFieldSelection,
     ) -> Option<usize> {
         let row = self
             .rows
             .front()
             .filter(|_| projection == ResponseFieldSelection::Record)?;
-        if let Some(length) = self.known_length(row) {
+        // The gathered records come first, because they must see the read pass their end.
+        let gathered = (pages.gathered()).and_then(|gathered| gathered.get(row.revision).map(<[u8]>::len));
+        if let Some(length) = gathered.or_else(|| self.known_length(row)) {
             return Some(length);
         }
+        let cache = &mut *pages.cache();
         prefetch_leaves(&self.rows, 0, view, cache);
         if let Some(event) = view.window.event(row.revision) {
             return Some(event.len());
@@ -182,7 +193,7 @@ impl KeyValueBatch {
     pub(super) fn put(
         &mut self,
         view: &View,
-        cache: &mut PageCache,
+        pages: &PageReader,
         projection: ResponseFieldSelection,
         rows_max: usize,
         mut left: usize,
@@ -207,16 +218,24 @@ impl KeyValueBatch {
             found.iter().for_each(|event| encode::put_field(part, tag, event));
             found.len()
         } else if projection == ResponseFieldSelection::Record {
+            let gathered = pages.gathered();
+            let cache = &mut *pages.cache();
             let found = rows.enumerate().map_while(|(index, row)| {
-                prefetch_leaves(&self.rows, index, view, cache);
-                find(view, cache, near, row).filter(|found| fits(found.length()))
+                let found = match gathered.as_ref().and_then(|gathered| gathered.get(row.revision)) {
+                    Some(bytes) => InMemoryKeyValue::Encoded(bytes),
+                    None => {
+                        prefetch_leaves(&self.rows, index, view, cache);
+                        find(view, cache, near, row)?
+                    }
+                };
+                fits(found.length()).then_some(found)
             });
             // Find all key-values before copying the first, so that their prefetches overlap.
             let found: Vec<InMemoryKeyValue<'_>> = found.inspect(InMemoryKeyValue::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
-            let records = Records::resident(view);
+            let records = Records::with_gathered(view, pages);
             let mut buffer = Vec::new();
             let put = rows.map_while(|row| {
                 let row = row_bytes(row, projection, &records, &mut buffer).filter(|row| fits(row.len()))?;
@@ -263,7 +282,7 @@ fn find<'v>(
     row: &RangeResultKey,
 ) -> Option<InMemoryKeyValue<'v>> {
     if let Some(event) = view.window.event(row.revision) {
-        return Some(InMemoryKeyValue::Recent(event));
+        return Some(InMemoryKeyValue::Encoded(event));
     }
     let record = near.record(&view.pages, cache, record_id(row.revision)).ok()??;
     Some(InMemoryKeyValue::Stored(record))

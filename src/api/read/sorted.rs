@@ -6,6 +6,7 @@
 
 use crate::core::{Context, TaskExit};
 use crate::limits::{API_VALUE_COPIES, API_WALK_ROWS};
+use crate::read::gather::{Gatherer, Upcoming};
 use crate::read::memory::ReadMemoryReservation;
 use crate::read::value_order;
 use crate::read::walk::{RangeIterator, value_memory, with_cached_value, with_value};
@@ -173,9 +174,16 @@ impl SortedRange {
         let small_bytes = usize::from(run.needs_values()) * API_VALUE_COPIES * API_SORT_PIVOT_BYTES;
         let mut value_bytes = small_bytes;
         let mut pivot = None;
+        let mut gatherer = Gatherer::default();
         while !is_done {
             is_done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
-            for row in run.take_unsorted_rows() {
+            let rows = run.take_unsorted_rows();
+            if run.needs_values() {
+                let revisions = || rows.iter().map(|row| row.revision);
+                let upcoming = || Upcoming::in_index(cx, revisions().collect(), run);
+                gatherer.before_batch(cx, revisions().map(Some), upcoming).await?;
+            }
+            for row in rows {
                 position += 1;
                 let sort_key = if run.needs_values() {
                     let mut code = |value: &[u8]| {

@@ -330,7 +330,7 @@ fn tail_of(end: Option<(bool, i64)>) -> Vec<u8> {
 
 /// Returns the encoded length of the key-values, and the step that sends them.
 async fn measure_rows(cx: &Context, walk: RangeIterator) -> Result<(usize, ResponseEncodingStep), TaskExit> {
-    let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+    let EncodedRangeSize { rows, length, end } = measure(cx, &walk, usize::MAX).await?;
     let tail = tail_of(end);
     let walk = Box::new(walk);
     Ok((length + tail.len(), ResponseEncodingStep::Rows { walk, rows, tail }))
@@ -368,7 +368,7 @@ async fn measure_passes(
         if memory.keep(&range, &walk) {
             return measure_rows(cx, walk).await;
         }
-        let size = measure(cx, walk, usize::MAX).await?;
+        let size = measure(cx, &walk, usize::MAX).await?;
         rows.push(size.rows);
         length += size.length;
         if range.is_done() {

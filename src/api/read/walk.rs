@@ -2,7 +2,10 @@
 
 use crate::core::{Context, TaskExit};
 use crate::encode::{self, row_bytes};
-use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_VERIFIED_BYTES, API_WALK_ROWS};
+use crate::limits::{
+    API_PART_BYTES, API_SLICE_ROWS, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_VERIFIED_BYTES, API_WALK_ROWS,
+};
+use crate::read::gather::{Gatherer, Upcoming};
 use crate::read::lengths::MeasuringIndex;
 use crate::read::records::{Records, record_id};
 use crate::read::rows::KeyValueBatch;
@@ -20,6 +23,7 @@ pub(super) struct RangeIterator {
     source: KeyValueSource,
     pub projection: ResponseFieldSelection,
     pub batch: KeyValueBatch,
+    gatherer: Gatherer,
 }
 
 #[derive(Clone)]
@@ -88,6 +92,7 @@ impl RangeIterator {
                 done: false,
             },
             batch: KeyValueBatch::new(encode::KVS),
+            gatherer: Gatherer::default(),
         }
     }
 
@@ -113,6 +118,7 @@ impl RangeIterator {
             source: KeyValueSource::SortedRows { held, next: 0 },
             projection,
             batch: KeyValueBatch::new(tag),
+            gatherer: Gatherer::default(),
         }
     }
 
@@ -122,6 +128,21 @@ impl RangeIterator {
             KeyValueSource::Index { .. } => 0,
             KeyValueSource::SortedRows { held, .. } => {
                 held.rows.iter().map(RangeResultKey::size).sum::<usize>() + size_of_val(&held.revisions[..])
+            }
+        }
+    }
+
+    /// The revisions from the iterator's position on.
+    fn upcoming<'a>(&'a self, cx: &'a Context) -> Upcoming<'a> {
+        let batch = self.batch.revisions();
+        match &self.source {
+            KeyValueSource::Index { run, .. } => Upcoming::in_index(cx, batch, run),
+            KeyValueSource::SortedRows { held, next } => {
+                let rest = held.revisions[*next..].chunks(API_SLICE_ROWS).map(<[Revision]>::to_vec);
+                Upcoming {
+                    slices: Box::new(std::iter::once(batch).chain(rest)),
+                    has_later_pages: false,
+                }
             }
         }
     }
@@ -144,6 +165,15 @@ impl RangeIterator {
 /// Refills the iterator's key-value batch if it is empty, and yields to other tasks. Returns false at the end of the
 /// range.
 pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool, TaskExit> {
+    fill_ahead_of(cx, walk, None).await
+}
+
+/// Like [`fill`], for an iterator that `follower` will repeat. Records are then gathered from that one's position on.
+async fn fill_ahead_of(
+    cx: &Context,
+    walk: &mut RangeIterator,
+    follower: Option<&RangeIterator>,
+) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
             KeyValueSource::Index { done: true, .. } => return Ok(false),
@@ -169,6 +199,12 @@ pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool,
         }
         serve::yield_now().await;
         cx.check_open()?;
+        if walk.projection != ResponseFieldSelection::FromIndex {
+            let mut gatherer = walk.gatherer;
+            let upcoming = || follower.unwrap_or(walk).upcoming(cx);
+            gatherer.before_batch(cx, walk.batch.unknown(), upcoming).await?;
+            walk.gatherer = gatherer;
+        }
     }
     Ok(true)
 }
@@ -182,7 +218,7 @@ pub(super) async fn with_row<R>(
     buffer: &mut Vec<u8>,
     take: impl FnOnce(&[u8]) -> R,
 ) -> Result<R, TaskExit> {
-    let mut records = Records::resident(view);
+    let mut records = Records::with_gathered(view, cx.pages());
     if projection != ResponseFieldSelection::FromIndex && records.bytes(row.revision).is_none() {
         records.fetch(cx.pages(), vec![row.revision]).await?;
     }
@@ -218,8 +254,8 @@ pub(super) async fn with_value<R>(
 /// Passes the value of a key-value to `take` without copying it, if it is in memory.
 pub(super) fn with_cached_value<R>(cx: &Context, row: &RangeResultKey, take: impl FnOnce(&[u8]) -> R) -> Option<R> {
     let index = cx.index().pin();
-    if let Some(event) = index.view().window.event(row.revision) {
-        return Some(take(KeyValueView::decode(event)?.value));
+    if let Some(record) = Records::with_gathered(index.view(), cx.pages()).bytes(row.revision) {
+        return Some(take(KeyValueView::decode(record)?.value));
     }
     let stored = (index.view().pages).record(&mut cx.pages().cache(), record_id(row.revision));
     Some(take(stored.ok()??.view().value))
@@ -239,7 +275,7 @@ pub(super) async fn row_length(
     projection: ResponseFieldSelection,
     buffer: &mut Vec<u8>,
 ) -> Result<usize, TaskExit> {
-    match row_bytes(row, projection, &Records::resident(view), buffer) {
+    match row_bytes(row, projection, &Records::with_gathered(view, cx.pages()), buffer) {
         Some(bytes) => Ok(bytes.len()),
         None => {
             let with_value = projection == ResponseFieldSelection::Record;
@@ -252,9 +288,10 @@ pub(super) async fn row_length(
 /// `chunk_bytes` and the minimum number of key-values, if more key-values follow.
 pub(super) async fn measure(
     cx: &Context,
-    mut walk: RangeIterator,
+    start: &RangeIterator,
     chunk_bytes: usize,
 ) -> Result<EncodedRangeSize, TaskExit> {
+    let mut walk = start.clone();
     let mut rows = 0;
     let mut length = 0;
     let mut view = None;
@@ -264,7 +301,9 @@ pub(super) async fn measure(
         if walk.batch.is_empty() {
             view = None;
         }
-        if !fill(cx, &mut walk).await? {
+        // A short response is sent from the records that were gathered to measure it.
+        let follower = (length <= API_VERIFIED_BYTES).then_some(start);
+        if !fill_ahead_of(cx, &mut walk, follower).await? {
             let end = Some(walk.summary(cx));
             return Ok(EncodedRangeSize { rows, length, end });
         }
@@ -292,7 +331,7 @@ pub(super) async fn measure(
         if walk.batch.pop_recent(view, walk.projection, add) {
             continue;
         }
-        let at_once = walk.batch.next_length(view, &mut cx.pages().cache(), walk.projection);
+        let at_once = walk.batch.next_length(view, cx.pages(), walk.projection);
         let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
         if at_once.is_none() && reads_records && walk.batch.read_ahead(cx.pages(), view, false).await {
             continue;

@@ -298,6 +298,31 @@ impl RangeEvaluator {
         self.known_count.is_some()
     }
 
+    /// Whether [`Self::continue_list`] has found this range to be the next page of a list.
+    pub fn is_later_page(&self) -> bool {
+        self.known_count.is_some()
+    }
+
+    /// A copy for reading ahead. A client that has asked for a second page probably wants all, so the copy of a later
+    /// page has no limit.
+    pub fn with_later_pages(&self) -> RangeEvaluator {
+        let mut ahead = self.clone();
+        if self.is_later_page() {
+            ahead.request.limit = 0;
+            ahead.stop_after = usize::MAX;
+            if let Some((key, _)) = ahead.counted_from.take() {
+                ahead.next = RangeEvaluationPhase::Rows(key);
+            }
+        }
+        ahead
+    }
+
+    /// Whether further steps may find key-values of the response.
+    pub fn has_rows_left(&self) -> bool {
+        let is_full = self.is_in_key_order() && self.limit().is_some_and(|limit| self.found >= limit);
+        matches!(self.next, RangeEvaluationPhase::Rows(_)) && !is_full
+    }
+
     /// Keys counted so far.
     pub fn counted(&self) -> usize {
         self.result.count as usize

@@ -48,6 +48,7 @@ mod reused_connections;
 mod ringctl;
 mod ringctl_tls;
 mod salvage;
+mod scattered_lists;
 mod scrub;
 mod settings;
 mod shutdown;

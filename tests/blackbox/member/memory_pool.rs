@@ -12,7 +12,7 @@ const MIB: u64 = 1 << 20;
 const LEASE: i64 = 7;
 
 /// The usual temporary directory may be a tmpfs, whose files count as memory and are not read from a disk.
-fn start(cgroup: Option<&MemoryCgroup>, flags: &[&str]) -> Server {
+pub fn start(cgroup: Option<&MemoryCgroup>, flags: &[&str]) -> Server {
     let flags = [&["--cores=1", "--unsafe-no-fsync", "--scrub-interval=0"], flags].concat();
     let mut server = Server::prepare_in(Path::new(env!("CARGO_TARGET_TMPDIR")), Program::Ringd, &flags);
     let mut command = server.command(Program::Ringd);
@@ -32,7 +32,7 @@ fn sum(metrics: &str, family: &str, label: &str) -> u64 {
         .sum::<f64>() as u64
 }
 
-fn used(server: &Server, share: &str) -> u64 {
+pub fn used(server: &Server, share: &str) -> u64 {
     sum(&server.metrics(), "ringd_memory_used_bytes", &format!("\"{share}\""))
 }
 

@@ -31,7 +31,7 @@ pub(super) fn put(
 ) {
     let reads = &settings.reads;
     // Long reads may temporarily hold twice their memory budget, so that is the limit to report.
-    let reads = (ALL_SERVE, "reads", reads.used() as u64, 2 * reads.max() as u64);
+    let reads = (ALL_SERVE, "reads", reads.held() as u64, 2 * reads.max() as u64);
     let of_cores = cores.iter().flat_map(|(name, core)| of_serve_core(name, core));
     let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
     let shares: Vec<MemoryShareRow> = of_cores.chain([reads]).chain(of_log).collect();

@@ -14,6 +14,7 @@ use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::{RecordId, StoredKeyVersion, parse};
 use super::resident::SharedResidentPages;
+use crate::limits::pages::HEIGHT_MAX;
 use bytes::Bytes;
 use crossbeam_epoch::{self as epoch, Guard};
 use prefetch::PrefetchedLeafHints;
@@ -256,6 +257,29 @@ impl Root {
         let first = (0..index).rev().take_while(can_read_along).last();
         let last = (index + 1..parent.count()).take_while(can_read_along).last();
         (first.unwrap_or(index)..=last.unwrap_or(index)).map(leaf).collect()
+    }
+
+    /// An estimate of the leaves from that of `first` to that of `last`, from the inner nodes above those two.
+    pub fn leaves_between(&self, cache: &mut PageCache, first: RecordId, last: RecordId) -> Result<usize, ReadFailure> {
+        let mut paths = [[(0, 0); HEIGHT_MAX as usize]; 2];
+        for (path, id) in paths.iter_mut().zip([first, last]) {
+            let mut steps = path.iter_mut();
+            self.descend(cache, TreeId::Records, &id.encode(), |node, index| {
+                if let Some(step) = steps.next() {
+                    *step = (index, node.count());
+                }
+            })?;
+        }
+        // The nodes between the two paths are taken to be as full as the fuller of theirs.
+        let mut distance = 0usize;
+        for ((from, from_count), (to, to_count)) in paths[0].into_iter().zip(paths[1]) {
+            let children = from_count.max(to_count).max(1);
+            distance = distance
+                .saturating_mul(children)
+                .saturating_add(to)
+                .saturating_sub(from);
+        }
+        Ok(distance.saturating_add(1))
     }
 
     /// The parent of the leaf for `key`, and the leaf's index in it.
