@@ -8,12 +8,13 @@
 
 use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
 use bytes::Bytes;
+use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::mvcc::removed::{RemovedRecord, RemovedRecords};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::window::EventWindowSnapshot;
-use ringd_state_machine::state::CheckpointChanges;
+use ringd_state_machine::state::{CheckpointChanges, State};
 use ringd_storage::limits::pages::DELETE_READS;
-use ringd_storage::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
+use ringd_storage::pages::{self, CheckpointInput, IsSuperseded, KeyVersionToStore, RecordId, StateMachineMetadata};
 use std::collections::BTreeMap;
 
 /// Records that compactions removed and the page file still holds.
@@ -190,6 +191,16 @@ fn record_id(revision: Revision) -> RecordId {
 
 fn revision(id: RecordId) -> Revision {
     Revision::new(id.main, id.sub)
+}
+
+/// Asks the published index, which the checkpoint thread can read too. The answer never affects what is stored.
+pub(super) fn is_superseded(state: &State) -> IsSuperseded {
+    let index = state.index().clone();
+    Box::new(move |key, id| {
+        let index = index.pin();
+        // During a replay, the published index may not have the record yet.
+        id.main <= index.view().revision && (index.get(key, NEWEST)).is_none_or(|newest| newest.revision > revision(id))
+    })
 }
 
 /// The IDs of the first `limit` records, in the strictly ascending order that the page store requires.

@@ -3,6 +3,7 @@
 use crate::mailbox::replies::Waiter;
 use bytes::Bytes;
 use ringd_state_machine::state::CheckpointChanges;
+use ringd_storage::pages::IsSuperseded;
 use ringd_storage::wal::AppendDurabilityTicket;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub(super) struct Preparation {
     pub tombstone_bytes: usize,
     /// The bytes of old values that the checkpoint may migrate to the compressed format.
     pub migration_bytes: usize,
+    /// Tells which stored records a later compaction will delete.
+    pub is_superseded: IsSuperseded,
     /// The WAL sync ticket that completes once the cut's commit index is durable.
     pub ticket: AppendDurabilityTicket,
 }

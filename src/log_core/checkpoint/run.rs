@@ -3,6 +3,7 @@
 use super::CheckpointScheduler;
 use super::compression::migration_step_bytes;
 use super::conf_state;
+use super::cut::is_superseded;
 use super::interface::{CheckpointEvent, CheckpointFacts, CommittedCheckpoint, StorageSpaceShortage};
 use super::phase::{Cut, MetaWrite, Phase, Preparation};
 use super::spread::DeletionProgress;
@@ -82,6 +83,7 @@ impl CheckpointScheduler {
             membership,
             tombstone_bytes: tombstone_bytes(state),
             migration_bytes: migration_step_bytes(quota_left),
+            is_superseded: is_superseded(state),
             ticket,
         };
         let cut = Cut {
@@ -163,6 +165,11 @@ impl CheckpointScheduler {
         input.now_ms = now.as_millis() as u64;
         input.keeps_free_pages =
             background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT && !self.headroom.is_releasing();
+        // Both save copies at the cost of space.
+        if facts.pressure == StorageSpaceShortage::None {
+            input.is_superseded = Some(preparation.is_superseded);
+            input.defers_relocation = input.keeps_free_pages && !self.background_shrink.is_active();
+        }
         self.phase = Phase::Storing {
             cut,
             began_at: now,

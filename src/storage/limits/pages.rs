@@ -106,6 +106,9 @@ pub const RESERVE_PAGES: u32 = 2048;
 pub const HEADROOM_PAGES: u32 = 256;
 /// Pages are moved towards the start of the file once this percentage of those below the highest used page is free.
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
+/// Replaces [`RELOCATE_FREE_PERCENT`] under heavy writes. Compactions that keep one interval of history free up to half
+/// of the file, which the next interval fills again.
+pub(crate) const RELOCATE_DEFERRED_FREE_PERCENT: u32 = 60;
 /// Shortest run of contiguous free pages that is worth punching a hole for.
 pub(crate) const PUNCH_MIN_PAGES: u32 = 128;
 

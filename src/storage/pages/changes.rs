@@ -13,6 +13,9 @@ pub type TreeUpdates = BTreeMap<Vec<u8>, Option<Bytes>>;
 /// The new MVCC records of a checkpoint, in ascending revision order.
 pub type Records = Box<dyn Iterator<Item = KeyVersionToStore> + Send>;
 
+/// Whether the user key of a stored record has a newer version, so that a later compaction will delete the record.
+pub type IsSuperseded = Box<dyn Fn(&[u8], RecordId) -> bool + Send>;
+
 /// A key in the records tree or in a metadata tree.
 pub(super) enum TreeKey {
     Record([u8; ID_BYTES]),

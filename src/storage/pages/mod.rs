@@ -110,7 +110,7 @@ mod totals;
 
 pub use boot::{LeafDecodeOutcome, StartupLeafScan, UnverifiedLeafPages};
 pub use cache::{CacheUsage, PageCache};
-pub use changes::{Records, TreeUpdates};
+pub use changes::{IsSuperseded, Records, TreeUpdates};
 pub use compression::{
     CompressedValues, CompressionJob, CompressionOptions, DictionaryScan, SamplingPolicy, looks_random, lz4,
 };

@@ -6,6 +6,7 @@
 //! Writes that make the file system allocate blocks go to the disk one at a time, because each locks the file. While
 //! checkpoints fall behind, values therefore extend the file in writes of 2 MiB instead of 256 KiB.
 
+use super::changes::IsSuperseded;
 use super::compression::CheckpointValueWriter;
 use super::defragmentation::{DefragmentationWork, PageOwner};
 use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocationUndoLog};
@@ -71,6 +72,8 @@ pub(super) struct CheckpointPageWriter {
     pub relocate_budget: u32,
     /// Whether nearly empty extents of one page are repacked, so that their values share pages.
     pub merges_extents: bool,
+    /// Without it, every sparse extent of a rewritten leaf is repacked.
+    pub is_superseded: Option<IsSuperseded>,
     /// Whether checkpoints fall behind, so that extents grow the file with long writes.
     pub is_catching_up: bool,
     pub defragmentation: DefragmentationWork,
@@ -107,6 +110,7 @@ impl CheckpointPageWriter {
             relocate_from: u32::MAX,
             relocate_budget: 0,
             merges_extents: false,
+            is_superseded: None,
             is_catching_up: false,
             defragmentation: DefragmentationWork::None,
             owners: None,

@@ -2,6 +2,11 @@
 //!
 //! Unchanged subtrees are reused by reference. A sibling is rewritten too if a node would otherwise be less than half
 //! full. The same walk relocates pages from the end of the file towards its start.
+//!
+//! An extent is *sparse* if less than half of it is live, and its values are then copied into new extents. That is
+//! wasted on values that the next compaction deletes, so a sparse extent stays if many values in it or in its leaf are
+//! superseded. Deleting those rewrites the leaf again, so no such extent is forgotten. It also shrinks the leaf's
+//! values by a fixed part, and a nearly empty extent never stays, which bounds the unused space.
 
 use super::builder::BTreeBuilder;
 use super::cache::PageCache;
@@ -26,6 +31,10 @@ const COMPRESS_UNIT_BYTES: usize = 64 << 10;
 const APPEND_UNIT_RECORDS: usize = 32;
 /// Leaves in which a checkpoint looks for pages to read ahead.
 const READ_AHEAD_LEAVES: usize = 64;
+/// A sparse extent stays if this part (1/N) of the live bytes in it, or in all extents of its leaf, is superseded.
+const SUPERSEDED_PART: usize = 3;
+/// An extent of which less than this part (1/N) is live is repacked even if its values are superseded.
+const NEARLY_EMPTY_PART: usize = 8;
 
 /// Why a step of a tree rewrite could not be completed.
 pub(super) enum TreeRewriteInterruption {
@@ -81,6 +90,8 @@ struct OverflowExtentPlan {
     extent: ExtentRef,
     live_bytes: usize,
     live: usize,
+    /// The part of `live_bytes` that a later compaction will delete. It is counted only where that matters.
+    superseded_bytes: usize,
     /// The index of the extent's first entry in its leaf.
     first: usize,
     /// Whether a value changes its format, or a defragmentation drops the bytes of deleted values.
@@ -93,6 +104,11 @@ impl OverflowExtentPlan {
     /// Whether the extent can hold several values, and less than half of it is live.
     fn is_sparse(&self, tree: TreeId) -> bool {
         self.extent.may_be_shared(tree) && self.live_bytes * 2 < self.extent.pages as usize * PAGE_BYTES
+    }
+
+    /// Whether the extent is sparse, but could wait for a later compaction.
+    fn may_stay_sparse(&self, tree: TreeId) -> bool {
+        self.is_sparse(tree) && self.live_bytes * NEARLY_EMPTY_PART >= self.extent.pages as usize * PAGE_BYTES
     }
 
     /// Whether this is an extent at the end of `leaf` that the builder would not have closed if more values had come.
@@ -390,6 +406,7 @@ impl BTreeRewriter {
                     extent,
                     live_bytes: 0,
                     live: 0,
+                    superseded_bytes: 0,
                     first: index,
                     must_repack: false,
                     action: OverflowExtentAction::Keep,
@@ -411,11 +428,19 @@ impl BTreeRewriter {
         // Only nearby entries can share an extent, so values between many small records get a nearly empty page each.
         // Once those records are deleted, the values can share pages with those of the next leaves.
         let can_merge = deleted_bytes * 4 >= node.used() && out.merges_extents;
+        let saves_pages = |plan: &OverflowExtentPlan| can_merge || pages_for(plan.live_bytes) < plan.extent.pages;
+        if (plans.iter()).any(|plan| plan.may_stay_sparse(self.tree) && saves_pages(plan)) {
+            self.count_superseded(node, &mut plans, out);
+        }
+        let live_bytes: usize = plans.iter().map(|plan| plan.live_bytes).sum();
+        let superseded_bytes: usize = plans.iter().map(|plan| plan.superseded_bytes).sum();
         for plan in &mut plans {
-            let saves_pages = can_merge || pages_for(plan.live_bytes) < plan.extent.pages;
+            let is_dying = superseded_bytes * SUPERSEDED_PART >= live_bytes
+                || plan.superseded_bytes * SUPERSEDED_PART >= plan.live_bytes;
+            let stays = is_dying && plan.may_stay_sparse(self.tree);
             plan.action = if plan.live == 0 {
                 OverflowExtentAction::Drop
-            } else if plan.must_repack || plan.is_sparse(self.tree) && saves_pages {
+            } else if plan.must_repack || plan.is_sparse(self.tree) && saves_pages(plan) && !stays {
                 OverflowExtentAction::Repack
             } else if out.wants_move(plan.extent.last()) || out.defragmentation.moves(&plan.extent) {
                 OverflowExtentAction::Move
@@ -424,6 +449,27 @@ impl BTreeRewriter {
             };
         }
         plans
+    }
+
+    /// Sets the `superseded_bytes` of the `plans` for a leaf.
+    fn count_superseded(&self, leaf: Node<'_>, plans: &mut [OverflowExtentPlan], out: &CheckpointPageWriter) {
+        let Some(is_superseded) = out.is_superseded.as_ref().filter(|_| self.tree == TreeId::Records) else {
+            return;
+        };
+        let mut end = leaf.count();
+        for plan in plans.iter_mut().rev() {
+            for entry in (plan.first..end).map(|index| leaf.leaf_entry(index)) {
+                if let Some(overflow) = entry.overflow
+                    && !self.changes.contains_key(entry.key)
+                    && let Some(record) = parse(&entry)
+                    && record.key_overflow == 0
+                    && is_superseded(record.head.key, record.head.id)
+                {
+                    plan.superseded_bytes += overflow.length as usize;
+                }
+            }
+            end = plan.first;
+        }
     }
 
     /// Merges the current leaf with its changes. Pauses to load overflow pages, after moving some, or after compressing

@@ -41,6 +41,34 @@ fn removal_pauses_only_on_a_busy_member() {
 }
 
 #[test]
+fn sparse_extents_are_repacked_unless_their_values_are_superseded() {
+    const VALUE: [u8; 10_000] = [7; _];
+    for is_superseded in [false, true] {
+        // Three values share an extent, and the compaction deletes two of them.
+        let mut harness = LogCoreHarness::new(boot());
+        let put_all = |harness: &mut LogCoreHarness, keys: &mut dyn Iterator<Item = usize>, value: &[u8]| {
+            let puts = keys.map(|key| put_request(key.to_string(), value.to_vec()));
+            harness.apply(txn_entry(Vec::new(), puts));
+            harness.pass(CHECKPOINT_INTERVAL);
+        };
+        put_all(&mut harness, &mut (0..90), &VALUE);
+        put_all(&mut harness, &mut (0..90).filter(|key| key % 3 != 0), b"");
+        let request = compaction(&harness);
+        if is_superseded {
+            put_all(&mut harness, &mut (0..90).step_by(3), b"");
+        }
+        harness.apply(request);
+        harness.pass(CHECKPOINT_INTERVAL);
+        let dead_values = harness.core.pages().totals.padding_bytes as usize / VALUE.len();
+        assert_eq!(dead_values >= 60, is_superseded, "{dead_values}");
+        harness.put("later", b"");
+        harness.apply(compaction(&harness));
+        harness.pass(CHECKPOINT_INTERVAL);
+        assert!(harness.core.pages().totals.padding_bytes < 10 * VALUE.len() as u64);
+    }
+}
+
+#[test]
 fn deletions_are_spread_over_checkpoints_and_resume_after_a_restart() {
     let versions = 3 * CHECKPOINT_DELETES_MAX / KEYS;
     let mut harness = with_history(versions);

@@ -17,10 +17,10 @@
 
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, RECLAIM_UNIT_RUNS,
-    RELOCATE_FREE_PERCENT, STEP_UNITS, WRITING_BYTES,
+    RELOCATE_DEFERRED_FREE_PERCENT, RELOCATE_FREE_PERCENT, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
-use crate::pages::changes::{PendingTreeChanges, Records, TreeUpdates};
+use crate::pages::changes::{IsSuperseded, PendingTreeChanges, Records, TreeUpdates};
 use crate::pages::compression::{CheckpointValueWriter, CompressedValues, DictionaryTable};
 use crate::pages::failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
 use crate::pages::free::{FreeSpace, PageReclaimCursor, PagesFreedByCommit};
@@ -59,6 +59,9 @@ pub struct CheckpointInput {
     pub deletes_all: bool,
     /// The number of disk reads after which no more deletes are applied.
     pub delete_reads_max: Option<usize>,
+    /// Lets the deletes leave values in sparse extents if a later compaction will delete them too. That saves copying
+    /// them, and takes more space until then.
+    pub is_superseded: Option<IsSuperseded>,
     /// Changes to the metadata trees (leases, users, ...).
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The revisions, applied index and membership as of the checkpoint's raft index.
@@ -73,6 +76,9 @@ pub struct CheckpointInput {
     /// Whether new records will soon fill the free pages. Punching holes is then wasted, and costly: it locks the file
     /// against reads, and the discards that follow can stall the whole disk.
     pub keeps_free_pages: bool,
+    /// Whether pages are moved into the holes only if most of the file is free. Under heavy writes, new records fill
+    /// the holes without a copy, and the moved ones would soon be deleted.
+    pub defers_relocation: bool,
     /// The current time in milliseconds of any monotonic clock, used to tell how long readers hold old commits.
     pub now_ms: u64,
 }
@@ -87,11 +93,13 @@ impl CheckpointInput {
             deletes: Vec::new(),
             deletes_all: false,
             delete_reads_max: None,
+            is_superseded: None,
             trees: BTreeMap::new(),
             fields,
             urgent: false,
             reclaims_only: false,
             keeps_free_pages: false,
+            defers_relocation: false,
             now_ms,
         }
     }
@@ -364,7 +372,7 @@ impl PageStore {
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
         } else {
-            self.relocation_start()
+            self.relocation_start(cut.defers_relocation)
         };
         let delete_pages = match (cut.deletes_all, cut.urgent) {
             (true, _) => u32::MAX,
@@ -381,6 +389,7 @@ impl PageStore {
         let mut out = CheckpointPageWriter::new(self.next_generation, space, journal, values, resident);
         // The page that made the last checkpoint abort may be one that only merging reads.
         out.merges_extents = !cut.urgent && !self.has_aborted;
+        out.is_superseded = cut.is_superseded;
         out.owners = self.defragmentation.is_some().then(Vec::new);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
@@ -417,14 +426,19 @@ impl PageStore {
 
     /// The page from which to relocate, if many pages below the highest used page are free. The disk space reserve
     /// counts as free here, because it belongs after the used pages.
-    fn relocation_start(&self) -> Option<u32> {
+    fn relocation_start(&self, is_deferred: bool) -> Option<u32> {
         if self.space_return_off || self.defragmentation.is_some() {
             return None;
         }
         let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
         let highest = roots.map(|root| root.highest).max()?;
         let holes = self.space.available.count_in(0..highest);
-        if u64::from(holes) * 100 < u64::from(highest) * u64::from(RELOCATE_FREE_PERCENT) {
+        let percent = if is_deferred {
+            RELOCATE_DEFERRED_FREE_PERCENT
+        } else {
+            RELOCATE_FREE_PERCENT
+        };
+        if u64::from(holes) * 100 < u64::from(highest) * u64::from(percent) {
             return None;
         }
         // A relocated page takes twice its space until the old copy is free, and must not use the full-disk reserve.

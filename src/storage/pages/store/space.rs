@@ -23,6 +23,7 @@
 //!
 //! Truncating and punching wait while heavy writes continue (about 2 MiB/s), unless a defragmentation asks for them.
 //! Those writes would fill the space again, a punch locks the file against reads, and its discards can stall the disk.
+//! Unless space is short, moving pages then waits too, until three fifths of them are free.
 //!
 //! # The reserve
 //!

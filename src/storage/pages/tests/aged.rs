@@ -7,6 +7,7 @@ use crate::pages::store::checkpoint::RELOCATE_PAGES;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
+use std::collections::BTreeSet;
 
 /// Runs rounds that each overwrite a fifth of the keys and delete the superseded records.
 fn age(
@@ -61,6 +62,117 @@ fn file_size_stabilizes_under_updates() {
         assert!(late * 10 <= early * 11, "grows: {sizes:?}");
         let live = model.records.len() as u64 * (length as u64 + 40);
         assert!(*late < 5 * live, "{late} bytes for {live}");
+    }
+}
+
+/// The bytes of a store under [`churn`], as multiples of what its records need.
+#[derive(Debug)]
+struct Amplification {
+    /// What checkpoints wrote, against the new values.
+    written: f64,
+    /// The peak of the file, against the peak of the stored values.
+    size: f64,
+    /// What is in use after the updates have ended and all history is compacted, against the current values.
+    settled: f64,
+}
+
+/// Updates random keys, `percent` of them in each interval. Like Kubernetes, compacts to the revision of one interval
+/// ago.
+fn churn(length: usize, percent: usize) -> Amplification {
+    const KEYS: usize = 2000;
+    const INTERVALS: usize = 24;
+    const CHECKPOINTS: usize = 4;
+    let (mut disk, mut store) = created();
+    let mut model = ExpectedStoreData::default();
+    let mut rng = StdRng::seed_from_u64(7);
+    let mut newest = vec![RecordId::ZERO; KEYS];
+    // The records that each interval has superseded.
+    let mut superseded: Vec<Vec<RecordId>> = Vec::new();
+    let mut main = 1;
+    let [mut added, mut written, mut size, mut stored] = [0; 4];
+    for interval in 0..INTERVALS + 2 {
+        let mut deletes = (interval.checked_sub(2)).map_or(Vec::new(), |due| superseded[due].clone());
+        deletes.sort();
+        superseded.push(Vec::new());
+        for _ in 0..CHECKPOINTS {
+            let keys = match interval {
+                0 if main == 1 => Vec::from_iter(0..KEYS),
+                1..INTERVALS => {
+                    Vec::from_iter((0..KEYS * percent / 100 / CHECKPOINTS).map(|_| rng.random_range(0..KEYS)))
+                }
+                _ => Vec::new(),
+            };
+            let mut batch = CheckpointBatch {
+                deletes: deletes.clone(),
+                ..CheckpointBatch::default()
+            };
+            for key in keys {
+                main += 1;
+                batch.records.push(record(main, &key.to_string(), length));
+                let previous = std::mem::replace(&mut newest[key], RecordId::new(main, 0));
+                superseded[interval].extend((previous != RecordId::ZERO).then_some(previous));
+            }
+            let current = BTreeSet::from_iter(newest.iter().copied());
+            let mut cut = batch.cut();
+            cut.is_superseded = Some(Box::new(move |_, id| !current.contains(&id)));
+            cut.defers_relocation = true;
+            let commit = store.run(&mut disk, cut).unwrap().unwrap();
+            deletes = commit.remaining_deletes;
+            batch.deletes.truncate(batch.deletes.len() - deletes.len());
+            model.apply(&batch);
+            if (INTERVALS / 2..INTERVALS).contains(&interval) {
+                added += (batch.records.len() * length) as u64;
+                written += commit.written_bytes;
+                size = size.max(store.size());
+                stored = stored.max((model.records.len() * length) as u64);
+            }
+        }
+        assert!(deletes.is_empty());
+    }
+    assert_matches_model(&mut disk, &store, &model);
+    assert_eq!(model.records.len(), KEYS);
+    Amplification {
+        written: written as f64 / added as f64,
+        size: size as f64 / stored as f64,
+        settled: store.size_in_use() as f64 / (KEYS * length) as f64,
+    }
+}
+
+#[test]
+fn compactions_do_not_repack_values_that_are_about_to_be_deleted() {
+    // The length of a value, the keys that are updated in an interval, and the bounds of the writes and of the file.
+    let table = [
+        (10_000, 130, 1.2, 1.7),
+        (10_000, 40, 1.3, 1.9),
+        (1500, 130, 1.5, 2.0),
+        (1500, 40, 1.8, 2.5),
+        (1500, 10, 2.7, 2.3),
+    ];
+    for (length, percent, written_max, size_max) in table {
+        let found = churn(length, percent);
+        let is_bounded = found.written < written_max && found.size < size_max && found.settled < 2.0;
+        assert!(is_bounded, "{length} bytes, {percent} %: {found:.2?}");
+    }
+}
+
+#[test]
+fn deferred_relocation_still_shrinks_a_file_that_is_mostly_free() {
+    for (deleted, shrinks) in [(500, false), (900, true)] {
+        let (mut disk, mut store) = created();
+        let mut batch = CheckpointBatch::default();
+        batch.records.extend((0..1000).map(|at| record(at + 2, "key", 10_000)));
+        store.run(&mut disk, batch.cut()).unwrap().unwrap();
+        let full = store.size();
+        let mut deletes = Vec::from_iter(batch.records.iter().take(deleted).map(|record| record.id));
+        for _ in 0..10 {
+            let cut = CheckpointInput {
+                deletes: std::mem::take(&mut deletes),
+                defers_relocation: true,
+                ..CheckpointBatch::default().cut()
+            };
+            store.run(&mut disk, cut).unwrap().unwrap();
+        }
+        assert_eq!(store.size() < full / 4 * 3, shrinks, "{} of {full}", store.size());
     }
 }
 
