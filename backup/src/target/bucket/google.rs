@@ -35,6 +35,8 @@ pub(super) fn open(
     let allows_http = settings::is_http(endpoint).to_string();
     let builder = builder.with_config(Key::Client(ClientConfigKey::AllowHttp), allows_http);
     let builder = builder.with_base_url(endpoint).with_bucket_name(bucket);
+    // Objects are deleted one at a time, and not every endpoint has the JSON API's batches.
+    let builder = builder.with_disable_bulk_delete(true);
     let builder = builder.with_http_connector(connector.with_signer(Signer::Google));
     builder
         .with_retry(transport::retries())
