@@ -5,6 +5,8 @@ source it is ringctl's, and the control is that `get` or the same command on rin
 is compared with the parallel puts that filled the store.
 """
 
+import itertools
+import json
 import os
 import subprocess
 import time
@@ -23,6 +25,7 @@ from .runner import Runner
 from .server import Server, free_ports
 
 RATIO_MAX = 3
+TXN_PUTS = 50
 GET, HISTORY = "get / --prefix", "history / --prefix"
 FORMATS = ("-w json", "-w fields", "-w protobuf", "-w yaml", "--hex")
 # These work on every source.
@@ -53,8 +56,21 @@ OWN_READS = {
 class Store:
     name: str
     keys: int
-    # The load generator's command, without the number of keys.
-    fill: tuple[object, ...]
+    # The load generator's command without the number of keys, or the value of each number.
+    fill: tuple[object, ...] | Callable[[int], bytes]
+
+
+def custom_resource(number: int) -> bytes:
+    """About 7 KB that ringctl can decode, which it cannot do with the load generator's pods."""
+    steps = [
+        {"name": f"step-{step}", "image": f"example.org/tool:{number}.{step}", "args": ["--all"], "retries": step}
+        for step in range(40)
+    ]
+    fields: Json = {f'k:{{"name":"{step["name"]}"}}': {f"f:{name}": {} for name in step} for step in steps}
+    managed = {"manager": "bench", "time": "2026-01-01T00:00:00Z", "fieldsV1": {"f:spec": {"f:steps": fields}}}
+    metadata = {"name": f"job-{number}", "uid": f"{number:032x}", "managedFields": [managed]}
+    resource = {"apiVersion": "example.org/v1", "kind": "Pipeline", "metadata": metadata, "spec": {"steps": steps}}
+    return json.dumps(resource, separators=(",", ":"), sort_keys=True).encode()
 
 
 def measure(ringctl: Path, address: str, *words: object, exit_code: int = 0) -> Json:
@@ -91,6 +107,12 @@ class Trial:
     store: Store
 
     def fill(self, server: Server) -> Json:
+        """A store that is not written by parallel puts has no control for `make-mirror`."""
+        if callable(self.store.fill):
+            for numbers in itertools.batched(range(self.store.keys), TXN_PUTS, strict=False):
+                puts = [{"key": f"/objects/{each}".encode(), "value": self.store.fill(each)} for each in numbers]
+                gateway.call(server.address, "kv/txn", success=[{"request_put": put} for put in puts])
+            return {"cpu": 0}
         began, before = time.monotonic(), os.times()
         server.load(*self.store.fill, "--keys", self.store.keys)
         after = os.times()
@@ -127,12 +149,15 @@ class Trial:
 
     def rows(self, has_etcd: bool) -> list[Json]:
         snapshot, backup = self.runner.work / "snapshot.db", self.runner.work / "backup"
+        rows = []
         with self.runner.server(OURS) as server:
             puts = with_server(server, lambda: self.fill(server))
             output_of(self.ringctl, "snapshot", "save", snapshot, "--endpoints", server.address)
             found = {OURS: dict(self.reads(OURS, server))}
-            with self.runner.scope() as scoped, scoped.server(OURS) as destination:
-                mirror = with_server(destination, lambda: self.mirror(server, destination))
+            if not callable(self.store.fill):
+                with self.runner.scope() as scoped, scoped.server(OURS) as destination:
+                    mirror = with_server(destination, lambda: self.mirror(server, destination))
+                rows.append({"source": OURS, "command": "make-mirror", **mirror, "control": puts["cpu"]})
             self.back_up(server, backup)
             server.stop()
             for name, source in (("snapshot", snapshot), ("directory", server.data), ("backup", backup)):
@@ -140,7 +165,6 @@ class Trial:
         if has_etcd:
             with restored_etcd(self.runner, snapshot) as cluster:
                 found[REFERENCE] = dict(self.reads(REFERENCE, cluster.leader))
-        rows = [{"source": OURS, "command": "make-mirror", **mirror, "control": puts["cpu"]}]
         for name, commands in found.items():
             for command, figures in commands.items():
                 control = control_of(name, command, found[OURS])

@@ -1,8 +1,8 @@
 """Measures ringctl's commands beside their controls, large snapshots, and the first screen of `ringctl ui`.
 
 The part `commands` times each command that reads all keys, in each output format and on each kind of source, with small
-keys and with pods, at two sizes. The control is a plain `get` from ringd, with the server's CPU time, or the same
-command on ringd if that costs more. That of `make-mirror` is parallel puts.
+keys, pods and custom resources, at two sizes. The control is a plain `get` from ringd, with the server's CPU time, or
+the same command on ringd if that costs more. That of `make-mirror` is parallel puts.
 
 In the part `large`, one store has many small keys, and another fewer large ones. Each is measured at a quarter of its
 size and in full, so the time per key shows whether it grows linearly. The first screen is the sequence of requests with
@@ -112,7 +112,8 @@ def measure_commands(runner: Runner, ringctl: Path, arguments: Namespace) -> lis
     rows = []
     for pods in (arguments.pods // 4, arguments.pods):
         small = Store("small keys", 20 * pods, ("fill", "--value-bytes", SMALL_BYTES))
-        for store in (small, Store("pods", pods, ("objects-load",))):
+        objects = Store("custom resources", pods, command_costs.custom_resource)
+        for store in (small, Store("pods", pods, ("objects-load",)), objects):
             with runner.scope() as scoped:
                 rows += Trial(scoped, ringctl, store).rows(not arguments.no_etcd)
     print(command_costs.table(rows))
