@@ -5,11 +5,10 @@ use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use futures_util::{StreamExt, stream};
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{
-    DeleteRangeRequest, Event, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    DeleteRangeRequest, Event, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use ringd_client::{Bytes, Client};
 use std::cell::Cell;
@@ -19,9 +18,6 @@ use std::time::Duration;
 
 /// Keys per read of the initial copy.
 const PAGE_SIZE: u32 = 1000;
-/// The bounds on the puts of the initial copy that are in flight. They share the destination's syncs.
-const COPY_PUTS_MAX: usize = 128;
-const COPY_BYTES_MAX: usize = 4 << 20;
 /// How often the number of mirrored writes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -130,11 +126,10 @@ impl Mirror {
         let mut revision = None;
         while let Some(page) = pages.next().await.transpose()? {
             revision.get_or_insert(page.header.unwrap_or_default().revision);
-            let largest = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).max();
-            let concurrency = (COPY_BYTES_MAX / largest.unwrap_or(1).max(1)).clamp(1, COPY_PUTS_MAX);
-            let put = |kv: KeyValue| self.destination.call(PutRequest::new(self.rename(&kv.key), kv.value));
-            let mut puts = stream::iter(page.kvs).map(put).buffered(concurrency);
-            while puts.next().await.transpose()?.is_some() {
+            for kv in page.kvs {
+                self.destination
+                    .call(PutRequest::new(self.rename(&kv.key), kv.value))
+                    .await?;
                 self.writes.update(|writes| writes + 1);
             }
         }
