@@ -4,6 +4,7 @@ use ringd_config::{input, values};
 use std::io;
 use std::num::IntErrorKind;
 use std::time::Duration;
+use unicode_general_category::get_general_category;
 
 /// Formats like `%q`.
 pub(crate) fn quote(bytes: impl AsRef<[u8]>) -> String {
@@ -22,9 +23,11 @@ pub(crate) fn quote(bytes: impl AsRef<[u8]>) -> String {
     quoted
 }
 
-/// Rust and Go escape the same Unicode categories, except that Rust also escapes a combining mark that starts a string.
+/// Go prints letters, marks, numbers, punctuation and symbols.
 fn is_printable(character: char) -> bool {
-    format!("a{character}").escape_debug().count() == 2
+    get_general_category(character)
+        .abbreviation()
+        .starts_with(['L', 'M', 'N', 'P', 'S'])
 }
 
 /// Splits a leading string in double quotes from `text`. Returns `None` if the closing quote is missing.
