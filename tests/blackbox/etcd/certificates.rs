@@ -37,7 +37,18 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("signature-ecdsa-sha512-of-p-224", "a curve that rustls lacks"),
     ("name-dot-at-end with member.example.com.", "rustls drops the dot"),
     ("time-with-offset", "an offset of zero is read as one"),
+    ("name-address-4-as-6 with TLS", STRICTER_GO),
+    ("name-address-4-as-6 with 127.0.0.1", STRICTER_GO),
+    ("name-address-4-as-6 with ::ffff:127.0.0.1", STRICTER_GO),
+    ("random-constraints-1 with TLS", STRICTER_GO),
+    ("random-constraints-1 with 127.0.0.1", STRICTER_GO),
+    ("random-constraints-16 with TLS", STRICTER_GO),
+    ("random-constraints-16 with 127.0.0.1", STRICTER_GO),
+    ("syntax-1-16-excluded with TLS", STRICTER_GO),
+    ("syntax-1-16-excluded with 127.0.0.1", STRICTER_GO),
 ];
+/// An IPv4-mapped address in a certificate, or a mailbox with two `@`.
+const STRICTER_GO: &str = "only the reference's Go 1.27 refuses it, and etcd 3.7 is released with Go 1.26";
 
 /// Maps each case name, with its TLS version or host, to whether the certificate chain was accepted, and the reason.
 type Outcomes = BTreeMap<String, (bool, String)>;
