@@ -189,7 +189,8 @@ fn lost_small_trees_open_no_access_and_leave_no_key_without_its_lease() {
 fn lost_wal_entries_are_reported_and_bring_back_no_user_unasked() {
     let store = Store::new();
     store.corrupt(|_, wal| {
-        let offset = find(wal, b"bob");
+        // Three bytes alone can also occur in a random value.
+        let offset = find(wal, b"\x0a\x03bob") + 2;
         wal[offset..offset + 3].fill(0);
     });
     store.salvage(&[]).expect(1, "--trust-users");
