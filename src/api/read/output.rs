@@ -130,7 +130,19 @@ impl ResponsePartWriter<'_> {
             if left == 0 {
                 break;
             }
-            // The next key-value has to be fetched from disk, or does not fit into the current response part.
+            let length = walk.batch.next_length(seen, cx.pages(), walk.projection);
+            if let Some(length) = length
+                .map(encode::kv_length)
+                .filter(|length| *length > self.available())
+                && !matches!(self.memory, ResponsePartMemory::Rest { .. })
+            {
+                // Do not hold a view while waiting for the client.
+                view = None;
+                walk.batch.release_pages();
+                self.next_part(length).await?;
+                continue;
+            }
+            // The next key-value has to be fetched from disk, or is encoded alone.
             let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
             if reads_records && walk.batch.read_ahead(cx.pages(), seen, true).await {
                 continue;

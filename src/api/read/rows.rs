@@ -10,7 +10,9 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};
 use ringd_storage::pages::prefetch::prefetch_bytes;
-use ringd_storage::pages::{KeyVersionHeader, LeafCursor, PageCache, RecordId, StoredKeyVersion};
+use ringd_storage::pages::{
+    KeyVersionHeader, LeafCursor, PageCache, PrefetchedLeafHints, RecordId, UndecodedKeyVersion,
+};
 use std::collections::VecDeque;
 
 /// The most read-aheads for one batch of a long range, which are enough for inner nodes, leaves and values. Without a
@@ -45,33 +47,51 @@ enum InMemoryKeyValue<'v> {
     /// A record of the event window, or a gathered one.
     Encoded(&'v [u8]),
     /// A key version in the page cache.
-    Stored(StoredKeyVersion),
+    Stored(UndecodedKeyVersion<'v>),
 }
 
 impl InMemoryKeyValue<'_> {
     fn length(&self) -> usize {
         match self {
             InMemoryKeyValue::Encoded(bytes) => bytes.len(),
-            InMemoryKeyValue::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
+            InMemoryKeyValue::Stored(record) => {
+                let (head, _) = record.head();
+                encoded_length(&head, head.value_length)
+            }
         }
     }
 
     fn prefetch(&self) {
         match self {
             InMemoryKeyValue::Encoded(bytes) => prefetch_bytes(bytes, ROW_LINES),
-            InMemoryKeyValue::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
+            InMemoryKeyValue::Stored(record) => prefetch_bytes(record.head().1, ROW_LINES),
         }
     }
 
-    fn put(&self, tag: u8, part: &mut Vec<u8>) {
-        match self {
-            InMemoryKeyValue::Encoded(bytes) => encode::put_field(part, tag, bytes),
-            InMemoryKeyValue::Stored(record) => {
-                let fields = KeyValueView::of_stored(&record.view());
-                encode::put_field_head(part, tag, fields.encoded_length());
-                fields.encode(part);
+    /// Appends nothing and returns false if the value is corrupt. Reading the record alone then reports that.
+    fn put(&self, tag: u8, part: &mut Vec<u8>) -> bool {
+        let record = match self {
+            InMemoryKeyValue::Encoded(bytes) => {
+                encode::put_field(part, tag, bytes);
+                return true;
             }
+            InMemoryKeyValue::Stored(record) => record,
+        };
+        let start = part.len();
+        let (head, _) = record.head();
+        let fields = KeyValueView::of_head(&head);
+        encode::put_field_head(part, tag, fields.encoded_length_with(head.value_length));
+        if head.value_length == 0 {
+            fields.encode(part);
+            return true;
         }
+        fields.encode_before_value(head.value_length, part);
+        if record.append_value(part).is_err() {
+            part.truncate(start);
+            return false;
+        }
+        fields.encode_after_value(part);
+        true
     }
 }
 
@@ -179,7 +199,7 @@ impl KeyValueBatch {
             return Some(length);
         }
         let cache = &mut *pages.cache();
-        prefetch_leaves(&self.rows, 0, view, cache);
+        prefetch_leaves(&self.rows, 0, view, cache, &mut None);
         if let Some(event) = view.window.event(row.revision) {
             return Some(event.len());
         }
@@ -220,20 +240,20 @@ impl KeyValueBatch {
         } else if projection == ResponseFieldSelection::Record {
             let gathered = pages.gathered();
             let cache = &mut *pages.cache();
+            let mut leaves = None;
             let found = rows.enumerate().map_while(|(index, row)| {
                 let found = match gathered.as_ref().and_then(|gathered| gathered.get(row.revision)) {
                     Some(bytes) => InMemoryKeyValue::Encoded(bytes),
                     None => {
-                        prefetch_leaves(&self.rows, index, view, cache);
-                        find(view, cache, near, row)?
+                        prefetch_leaves(&self.rows, index, view, cache, &mut leaves);
+                        find(view, cache, near, leaves.as_ref(), row)?
                     }
                 };
                 fits(found.length()).then_some(found)
             });
             // Find all key-values before copying the first, so that their prefetches overlap.
             let found: Vec<InMemoryKeyValue<'_>> = found.inspect(InMemoryKeyValue::prefetch).collect();
-            found.iter().for_each(|found| found.put(tag, part));
-            found.len()
+            found.iter().take_while(|found| found.put(tag, part)).count()
         } else {
             let records = Records::with_gathered(view, pages);
             let mut buffer = Vec::new();
@@ -252,14 +272,25 @@ impl KeyValueBatch {
 /// At the first row of each group, prefetches the group's leaf pages. Keys that are updated at different times have
 /// their records in different leaves, and each lookup would wait for its own CPU cache misses.
 #[inline]
-fn prefetch_leaves(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
+fn prefetch_leaves(
+    rows: &VecDeque<RangeResultKey>,
+    index: usize,
+    view: &View,
+    cache: &mut PageCache,
+    leaves: &mut Option<PrefetchedLeafHints>,
+) {
     if (rows.len() - index).is_multiple_of(PREFETCH_ROWS) {
-        prefetch_group(rows, index, view, cache);
+        *leaves = prefetch_group(rows, index, view, cache);
     }
 }
 
 #[inline(never)]
-fn prefetch_group(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, cache: &mut PageCache) {
+fn prefetch_group(
+    rows: &VecDeque<RangeResultKey>,
+    index: usize,
+    view: &View,
+    cache: &mut PageCache,
+) -> Option<PrefetchedLeafHints> {
     let mut ids = [RecordId::ZERO; PREFETCH_ROWS];
     let mut count = 0;
     let mut previous = 0;
@@ -270,20 +301,21 @@ fn prefetch_group(rows: &VecDeque<RangeResultKey>, index: usize, view: &View, ca
             count += 1;
         }
     }
-    if count > 2 {
-        view.pages.prefetch(cache, &ids[..count]);
-    }
+    (count > 2).then(|| view.pages.prefetch(cache, &ids[..count]))
 }
 
 fn find<'v>(
     view: &'v View,
     cache: &mut PageCache,
     near: &mut LeafCursor,
+    leaves: Option<&PrefetchedLeafHints>,
     row: &RangeResultKey,
 ) -> Option<InMemoryKeyValue<'v>> {
     if let Some(event) = view.window.event(row.revision) {
         return Some(InMemoryKeyValue::Encoded(event));
     }
-    let record = near.record(&view.pages, cache, record_id(row.revision)).ok()??;
+    let record = near
+        .undecoded(&view.pages, cache, leaves, record_id(row.revision))
+        .ok()??;
     Some(InMemoryKeyValue::Stored(record))
 }

@@ -88,7 +88,7 @@ impl<'a> KeyValueView<'a> {
     }
 
     /// Appends the part of the encoding that precedes the bytes of a non-empty value of this length.
-    pub(crate) fn encode_before_value(&self, value_length: usize, out: &mut impl BufMut) {
+    pub fn encode_before_value(&self, value_length: usize, out: &mut impl BufMut) {
         KeyValueView {
             value: &[],
             lease: 0,
@@ -100,7 +100,7 @@ impl<'a> KeyValueView<'a> {
     }
 
     /// Appends the part of the encoding that follows the value.
-    pub(super) fn encode_after_value(&self, out: &mut impl BufMut) {
+    pub fn encode_after_value(&self, out: &mut impl BufMut) {
         put_integer(out, 0x30, self.lease);
     }
 

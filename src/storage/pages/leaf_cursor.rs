@@ -4,8 +4,12 @@ use super::cache::PageCache;
 use super::node::Node;
 use super::page::{PageAddress, ReadFailure, TreeId};
 use super::page_bytes::VerifiedPageBytes;
-use super::record::{KeyVersionHeader, ParsedKeyVersion, RecordId, StoredKeyVersion, not_a_record, parse};
+use super::record::{
+    KeyVersionHeader, ParsedKeyVersion, RecordId, RecordPages, StoredKeyVersion, UndecodedKeyVersion, not_a_record,
+    parse,
+};
 use super::root::Root;
+use super::root::prefetch::PrefetchedLeafHints;
 
 /// Remembers the pages of the last record read, and searches them first to avoid a descent from the root.
 ///
@@ -27,7 +31,28 @@ impl LeafCursor {
         cache: &mut PageCache,
         id: RecordId,
     ) -> Result<Option<StoredKeyVersion>, ReadFailure> {
-        let Some((leaf, index)) = self.seek(root, cache, id)? else {
+        let Some(found) = self.undecoded(root, cache, None, id)? else {
+            return Ok(None);
+        };
+        let RecordPages { leaf, index, extent } = found.pages;
+        Ok(Some(StoredKeyVersion::new(
+            (leaf, index),
+            &found.address,
+            extent,
+            found.dictionaries,
+        )?))
+    }
+
+    /// Like [`Self::record`], without decompressing the value. The `leaves` must be those of `root`.
+    pub fn undecoded<'r>(
+        &mut self,
+        root: &'r Root,
+        cache: &mut PageCache,
+        leaves: Option<&PrefetchedLeafHints>,
+        id: RecordId,
+    ) -> Result<Option<UndecodedKeyVersion<'r>>, ReadFailure> {
+        let known = leaves.and_then(|leaves| Some(*leaves.of(id)?.0));
+        let Some((leaf, index)) = self.seek(root, cache, known, id)? else {
             return Ok(None);
         };
         let address = self.leaf.as_ref().expect("the record was found in it").1;
@@ -35,12 +60,11 @@ impl LeafCursor {
             None => None,
             Some(overflow) => Some(self.extent(root, cache, overflow)?),
         };
-        Ok(Some(StoredKeyVersion::new(
-            (leaf, index),
-            &address,
-            extent,
-            &root.inner.dictionaries,
-        )?))
+        Ok(Some(UndecodedKeyVersion {
+            pages: RecordPages { leaf, index, extent },
+            address,
+            dictionaries: &root.inner.dictionaries,
+        }))
     }
 
     /// Passes the record's key and metadata to `read`, without reading its value.
@@ -51,7 +75,7 @@ impl LeafCursor {
         id: RecordId,
         read: impl FnOnce(KeyVersionHeader<'_>) -> R,
     ) -> Result<Option<R>, ReadFailure> {
-        let Some((leaf, index)) = self.seek(root, cache, id)? else {
+        let Some((leaf, index)) = self.seek(root, cache, None, id)? else {
             return Ok(None);
         };
         let entry = Node::new(leaf.bytes()).leaf_entry(index);
@@ -65,18 +89,23 @@ impl LeafCursor {
         }))
     }
 
-    /// Finds the leaf that holds the record, and the record's index in it.
+    /// Finds the leaf that holds the record, and the record's index in it. The leaf's address may be `known`.
     fn seek(
         &mut self,
         root: &Root,
         cache: &mut PageCache,
+        known: Option<PageAddress>,
         id: RecordId,
     ) -> Result<Option<(VerifiedPageBytes, usize)>, ReadFailure> {
         let key = id.encode();
-        if let Some(found) = self.in_leaf(&key)? {
-            return Ok(Some(found));
-        }
-        let Some(address) = root.descend(cache, TreeId::Records, &key, |_, _| ())? else {
+        let address = match known {
+            Some(address) => Some(address),
+            None => match self.in_leaf(&key)? {
+                Some(found) => return Ok(Some(found)),
+                None => root.descend(cache, TreeId::Records, &key, |_, _| ())?,
+            },
+        };
+        let Some(address) = address else {
             return Ok(None);
         };
         let Some((leaf, index)) = root.entry(cache, &address, &key)? else {
@@ -94,6 +123,8 @@ impl LeafCursor {
         let is_at = |index: usize| index < node.count() && node.leaf_entry(index).key == key;
         let index = if is_at(self.next) {
             self.next
+        } else if node.count() == 0 || key < node.leaf_entry(0).key || key > node.leaf_entry(node.count() - 1).key {
+            return Ok(None);
         } else {
             node.lower_bound(key)
         };

@@ -122,7 +122,9 @@ pub use migration::FileFormatMigration;
 pub use node::NodeDefect;
 pub use page::{Corrupt, PageAddress, ReadFailure, TreeId};
 pub use preload::PagePreloadProgress;
-pub use record::{BorrowedKeyVersion, KeyVersionHeader, KeyVersionToStore, RecordId, StoredKeyVersion};
+pub use record::{
+    BorrowedKeyVersion, KeyVersionHeader, KeyVersionToStore, RecordId, StoredKeyVersion, UndecodedKeyVersion,
+};
 pub use resident::ResidentSetSize;
 pub use root::prefetch::PrefetchedLeafHints;
 pub use root::{MetadataTreeValue, Root, StateMachineMetadata};

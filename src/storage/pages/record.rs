@@ -25,7 +25,7 @@
 //! overflows.
 
 use super::codec::{take, take_u8, take_u32, take_u64};
-use super::compression::dictionaries::Dictionaries;
+use super::compression::dictionaries::{Dictionaries, NO_DICTIONARY};
 use super::compression::lz4::{EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, PageAddress};
@@ -347,23 +347,36 @@ impl<'a> ParsedKeyVersion<'a> {
         'a: 'b,
     {
         let stored = self.stored_view(overflow);
-        let Some(id) = self.dictionary else {
+        if self.dictionary.is_none() {
             return Ok(stored);
-        };
-        let corrupt = |problem: String| leaf.corrupt(format!("the value of revision {} {problem}", stored.id.main));
-        let dictionary = dictionaries.content(id);
-        let dictionary = dictionary.ok_or_else(|| corrupt(format!("needs dictionary {id}, which does not exist")))?;
-        // Prefetch, or the LZ4 decoder would miss the CPU cache once for each match, one after the other.
-        prefetch_bytes(stored.value, DECODE_PREFETCH_LINES);
-        prefetch_bytes(dictionary, DECODE_PREFETCH_LINES.min(self.head.value_length / 32));
-        buffer.resize(self.head.value_length, 0);
-        if !decompress(stored.value, dictionary, buffer) {
-            return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));
         }
+        buffer.resize(self.head.value_length, 0);
+        self.decompress(stored.value, dictionaries, leaf, buffer)?;
         Ok(BorrowedKeyVersion {
             value: buffer,
             ..stored
         })
+    }
+
+    /// Decodes the `block` of a compressed value into `value`, which has the original's length.
+    fn decompress(
+        &self,
+        block: &[u8],
+        dictionaries: &Dictionaries,
+        leaf: &PageAddress,
+        value: &mut [u8],
+    ) -> Result<(), Corrupt> {
+        let corrupt = |problem: String| leaf.corrupt(format!("the value of revision {} {problem}", self.head.id.main));
+        let id = self.dictionary.unwrap_or(NO_DICTIONARY);
+        let dictionary = dictionaries.content(id);
+        let dictionary = dictionary.ok_or_else(|| corrupt(format!("needs dictionary {id}, which does not exist")))?;
+        // Prefetch, or the LZ4 decoder would miss the CPU cache once for each match, one after the other.
+        prefetch_bytes(block, DECODE_PREFETCH_LINES);
+        prefetch_bytes(dictionary, DECODE_PREFETCH_LINES.min(value.len() / 32));
+        if !decompress(block, dictionary, value) {
+            return Err(corrupt(format!("is not an LZ4 block of {} bytes", value.len())));
+        }
+        Ok(())
     }
 
     /// The record's key and metadata, for a key that is stored at the start of the `overflow` bytes.
@@ -375,12 +388,58 @@ impl<'a> ParsedKeyVersion<'a> {
     }
 }
 
-/// A stored record. It keeps its pages alive even if the cache evicts them.
+/// A record's pages, which it keeps alive even if the cache evicts them.
+#[derive(Clone)]
+pub(super) struct RecordPages {
+    pub leaf: VerifiedPageBytes,
+    pub index: usize,
+    pub extent: Option<VerifiedPageBytes>,
+}
+
+impl RecordPages {
+    fn parse(&self) -> Option<(ParsedKeyVersion<'_>, &[u8])> {
+        let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
+        let overflow = match (&self.extent, entry.overflow) {
+            (Some(extent), Some(overflow)) => extent.overflow(&overflow),
+            _ => &[],
+        };
+        Some((parse(&entry)?, overflow))
+    }
+}
+
+/// A stored record whose value is decompressed only on request, into the caller's buffer.
+pub struct UndecodedKeyVersion<'a> {
+    pub(super) pages: RecordPages,
+    pub(super) address: PageAddress,
+    pub(super) dictionaries: &'a Dictionaries,
+}
+
+impl UndecodedKeyVersion<'_> {
+    /// The record's key and metadata, and its value as it is stored.
+    pub fn head(&self) -> (KeyVersionHeader<'_>, &[u8]) {
+        let (parsed, overflow) = self.pages.parse().expect("checked when it was found");
+        let BorrowedKeyVersion { key, value, .. } = parsed.stored_view(overflow);
+        (KeyVersionHeader { key, ..parsed.head }, value)
+    }
+
+    /// Appends the original value. After an error, `out` ends with unspecified bytes.
+    pub fn append_value(&self, out: &mut Vec<u8>) -> Result<(), Corrupt> {
+        let (parsed, overflow) = self.pages.parse().expect("checked when it was found");
+        let stored = parsed.stored_view(overflow).value;
+        if parsed.dictionary.is_none() {
+            out.extend_from_slice(stored);
+            return Ok(());
+        }
+        let start = out.len();
+        out.resize(start + parsed.head.value_length, 0);
+        parsed.decompress(stored, self.dictionaries, &self.address, &mut out[start..])
+    }
+}
+
+/// A stored record with its original value.
 #[derive(Clone)]
 pub struct StoredKeyVersion {
-    leaf: VerifiedPageBytes,
-    index: usize,
-    extent: Option<VerifiedPageBytes>,
+    pages: RecordPages,
     /// The decompressed value, if the record stores it compressed.
     value: Option<DecompressedValueBuffer>,
 }
@@ -415,12 +474,10 @@ impl StoredKeyVersion {
         dictionaries: &Dictionaries,
     ) -> Result<StoredKeyVersion, Corrupt> {
         let mut record = StoredKeyVersion {
-            leaf,
-            index,
-            extent,
+            pages: RecordPages { leaf, index, extent },
             value: None,
         };
-        let (parsed, overflow) = record.parse().ok_or_else(|| not_a_record(address))?;
+        let (parsed, overflow) = record.pages.parse().ok_or_else(|| not_a_record(address))?;
         if parsed.dictionary.is_some() {
             let mut value = DecompressedValueBuffer(SPARE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default());
             parsed.decode(overflow, dictionaries, address, &mut value.0)?;
@@ -429,18 +486,9 @@ impl StoredKeyVersion {
         Ok(record)
     }
 
-    fn parse(&self) -> Option<(ParsedKeyVersion<'_>, &[u8])> {
-        let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
-        let overflow = match (&self.extent, entry.overflow) {
-            (Some(extent), Some(overflow)) => extent.overflow(&overflow),
-            _ => &[],
-        };
-        Some((parse(&entry)?, overflow))
-    }
-
     /// Borrows the record's key, value and metadata.
     pub fn view(&self) -> BorrowedKeyVersion<'_> {
-        let (parsed, overflow) = self.parse().expect("checked when it was found");
+        let (parsed, overflow) = self.pages.parse().expect("checked when it was found");
         let stored = parsed.stored_view(overflow);
         let value = self.value.as_ref().map_or(stored.value, |value| &value.0);
         BorrowedKeyVersion { value, ..stored }

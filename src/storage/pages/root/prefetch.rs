@@ -165,6 +165,7 @@ fn prefetch_nodes(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pages::LeafCursor;
     use crate::pages::tests::{CheckpointBatch, ExpectedStoreData, created, load, model::random_batch};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
@@ -197,6 +198,12 @@ mod tests {
                         found.as_ref().map(|record| record.view()),
                         expected.map(|record| record.view())
                     );
+                    let read = |cache: &mut PageCache| {
+                        let found = LeafCursor::default().undecoded(&root, cache, Some(&leaves), id)?;
+                        Ok(found.map(|record| record.head().0.key.to_vec()))
+                    };
+                    let key = load(&mut disk, &store, &root, &mut cache, read).unwrap();
+                    assert_eq!(key.as_deref(), expected.map(|record| record.view().key));
                 }
             }
         }
