@@ -123,10 +123,11 @@ fn decode_any_txn(bytes: Bytes, max_txn_ops: usize, request: &mut TxnRequest) ->
 }
 
 /// Decodes the request of a log entry into an `empty` one. No flag limits it, because its proposer may have had others.
+/// `empty` may have an empty transaction, to reuse its lists.
 /// Transactions can nest half as deep as [`MAX_MESSAGE_LEVELS`](crate::limits::MAX_MESSAGE_LEVELS).
 #[inline]
 pub fn decode_proposal(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), DecodeError> {
-    plain::fill(empty, bytes).map_or_else(|| decode_any_proposal(bytes, empty), Ok)
+    plain::fill_proposal(empty, bytes).map_or_else(|| decode_any_proposal(bytes, empty), Ok)
 }
 
 /// Fails if [`decode_proposal`] would, without building the request.

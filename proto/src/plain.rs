@@ -34,6 +34,25 @@ pub(crate) fn fill<M: FastDecodableMessage>(empty: &mut M, bytes: &Bytes) -> Opt
     merge_all(empty, bytes, bytes)
 }
 
+/// Like [`fill`], but `empty` may have an empty transaction, whose lists are reused if the request is one.
+#[inline]
+pub(crate) fn fill_proposal(empty: &mut InternalRaftRequest, whole: &Bytes) -> Option<()> {
+    let mut is_txn = false;
+    let mut bytes = &whole[..];
+    while !bytes.is_empty() {
+        match take_field(&mut bytes)? {
+            (6, Delimited(txn)) if !std::mem::replace(&mut is_txn, true) => {
+                merge_all(empty.txn.get_or_insert_default(), txn, whole)?;
+            }
+            field => empty.merge_plain(field, whole)?,
+        }
+    }
+    if !is_txn {
+        empty.txn = None;
+    }
+    Some(())
+}
+
 #[inline]
 fn merge_all<M: FastDecodableMessage>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
     while !bytes.is_empty() {

@@ -24,6 +24,9 @@ use ringd_storage::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use ringd_storage::wal::AppendDurabilityTicket;
 use std::time::Duration;
 
+/// The most compares and operations for which the lists of a transaction are kept for the next entry.
+const SPARE_TXN_CAPACITY_MAX: usize = 32;
+
 /// Applies one raft entry at a time, and holds its progress between loop iterations.
 #[derive(Default)]
 pub(crate) struct EntryApplier {
@@ -94,14 +97,18 @@ impl EntryApplier {
         self.commit_ticket = None;
     }
 
-    /// An empty request to decode the next entry into.
+    /// A request to decode the next entry into. It is empty, apart from an empty transaction.
     pub(crate) fn empty_request(&mut self) -> Box<InternalRaftRequest> {
         self.spare.take().unwrap_or_default()
     }
 
-    /// Keeps an applied request's allocation for the next entry.
+    /// Keeps an applied request's allocations for the next entry.
     pub(crate) fn reuse(&mut self, mut request: Box<InternalRaftRequest>) {
+        let capacity = |txn: &TxnRequest| txn.compare.capacity() + txn.success.capacity() + txn.failure.capacity();
+        let mut txn = request.txn.take().filter(|txn| capacity(txn) <= SPARE_TXN_CAPACITY_MAX);
         request.clear();
+        txn.iter_mut().for_each(TxnRequest::clear);
+        request.txn = txn;
         self.spare = Some(request);
     }
 

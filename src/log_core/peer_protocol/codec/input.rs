@@ -1,15 +1,20 @@
 //! Reassembles a peer stream's bytes into pieces of known length: a number, an entry or a message.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 
 /// The most memory reserved for a message or entry before its bytes have arrived.
 const RESERVE_MAX: usize = 128 << 10;
+/// Pieces up to this length share allocations, because each would otherwise need two.
+const SHARED_PIECE_BYTES_MAX: usize = 2 << 10;
+const SHARED_BYTES: usize = 16 << 10;
 
 /// A peer stream's unconsumed input, and the number, entry or message being assembled.
 #[derive(Debug, Default)]
 pub(super) struct InputBuffer {
     received: Bytes,
     piece: Vec<u8>,
+    /// The buffer from which short pieces are split. A slice of `received` would keep a much larger one alive.
+    shared: BytesMut,
 }
 
 impl InputBuffer {
@@ -26,6 +31,15 @@ impl InputBuffer {
 
     /// Returns the next `length` bytes once all have arrived. Until then, every call must pass the same length.
     pub(super) fn piece(&mut self, length: usize) -> Option<Bytes> {
+        if self.piece.is_empty() && length <= self.received.len().min(SHARED_PIECE_BYTES_MAX) {
+            if !self.shared.try_reclaim(length) {
+                self.shared = BytesMut::with_capacity(SHARED_BYTES);
+            }
+            self.shared.extend_from_slice(&self.received[..length]);
+            self.received.advance(length);
+            self.release_if_consumed();
+            return Some(self.shared.split().freeze());
+        }
         let take = (length - self.piece.len()).min(self.received.len());
         if self.piece.capacity() - self.piece.len() < take {
             // Double the buffer's capacity, but never beyond the `length` bytes that were requested.

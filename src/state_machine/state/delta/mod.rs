@@ -239,7 +239,9 @@ impl DeltaDecoder {
     ) -> bool {
         prefetch_bytes(base, DECODE_PREFETCH_LINES);
         // Decoding does not look at the value, so whatever the buffer held last can stand in for it.
-        let mut frame = std::mem::take(&mut self.frame).try_into_mut().unwrap_or_default();
+        // A buffer that was split keeps its reference count, so freezing it again allocates nothing.
+        let new = |_| BytesMut::zeroed(delta.expanded_length()).split();
+        let mut frame = std::mem::take(&mut self.frame).try_into_mut().unwrap_or_else(new);
         frame.resize(frame.len().max(delta.expanded_length()), 0);
         frame[..delta.before.len()].copy_from_slice(delta.before);
         frame[delta.value().end..delta.expanded_length()].copy_from_slice(delta.after);
