@@ -5,10 +5,12 @@ use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
+use crate::program::Program;
+use futures_util::{StreamExt, stream};
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{
-    DeleteRangeRequest, Event, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    DeleteRangeRequest, Event, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use ringd_client::{Bytes, Client};
 use std::cell::Cell;
@@ -18,6 +20,9 @@ use std::time::Duration;
 
 /// Keys per read of the initial copy.
 const PAGE_SIZE: u32 = 1000;
+/// The bounds on the puts of the initial copy that are in flight. They share the destination's syncs.
+const COPY_PUTS_MAX: usize = 256;
+const COPY_BYTES_MAX: usize = 4 << 20;
 /// How often the number of mirrored writes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -54,6 +59,8 @@ struct Mirror {
     prefix: Bytes,
     destination_prefix: Bytes,
     operations_max: usize,
+    /// The most puts of the initial copy that are in flight.
+    puts_max: usize,
     writes: Cell<usize>,
 }
 
@@ -86,6 +93,12 @@ impl MakeMirror {
                 .ok()
                 .filter(|max| *max > 0)
                 .unwrap_or(usize::MAX),
+            // Concurrent puts are applied in any order, and etcdctl gives the keys their revisions in key order.
+            puts_max: if invocation.program == Program::Etcdctl {
+                1
+            } else {
+                COPY_PUTS_MAX
+            },
             writes: Cell::new(0),
         };
         tokio::select! {
@@ -126,10 +139,11 @@ impl Mirror {
         let mut revision = None;
         while let Some(page) = pages.next().await.transpose()? {
             revision.get_or_insert(page.header.unwrap_or_default().revision);
-            for kv in page.kvs {
-                self.destination
-                    .call(PutRequest::new(self.rename(&kv.key), kv.value))
-                    .await?;
+            let largest = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).max();
+            let concurrency = (COPY_BYTES_MAX / largest.unwrap_or(1).max(1)).clamp(1, self.puts_max);
+            let put = |kv: KeyValue| self.destination.call(PutRequest::new(self.rename(&kv.key), kv.value));
+            let mut puts = stream::iter(page.kvs).map(put).buffer_unordered(concurrency);
+            while puts.next().await.transpose()?.is_some() {
                 self.writes.update(|writes| writes + 1);
             }
         }

@@ -1,9 +1,9 @@
-//! What printing many keys costs, counted in bytes.
+//! The bytes and syncs that printing or copying many keys takes.
 
 use super::*;
 use std::fs;
 use std::io::Read;
-use support::incompressible;
+use support::{incompressible, wait};
 
 /// The keys are written in another order than they are listed in.
 fn fill(server: &Server, keys: usize, value_bytes: impl Fn(usize) -> usize) {
@@ -77,4 +77,24 @@ fn streamed_get_keeps_its_result_out_of_memory_if_it_has_a_temporary_directory()
     assert!(peak_kib < 80 << 10, "{peak_kib} KiB to print {} bytes", expected.len());
     let output = command(&server, line).env("TMPDIR", "/nonexistent").output().unwrap();
     assert!(output.status.success() && output.stdout == expected);
+}
+
+#[test]
+fn puts_of_a_first_copy_share_their_syncs() {
+    let [source, destination] = [(); 2].map(|()| sole_member(Program::Ringd, &[]));
+    fill(&source, 4000, |_| 100);
+    let mut mirror = command(&source, &format!("make-mirror {}", destination.address()));
+    let _mirror = KillOnDrop(mirror.spawn().unwrap());
+    let expected = stdout(&source, "get /app/ --prefix");
+    wait::until("the keys are copied", || {
+        stdout(&destination, "get /app/ --prefix --consistency=s") == expected
+    });
+    let metrics = destination.metrics();
+    let count = |line: &str| {
+        line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count ")?
+            .parse()
+            .ok()
+    };
+    let syncs: u64 = metrics.lines().find_map(count).unwrap();
+    assert!((1..2000).contains(&syncs), "{syncs}");
 }
