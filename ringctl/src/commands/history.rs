@@ -60,7 +60,8 @@ impl History {
             written = printer.format(entry).and_then(|lines| {
                 text += &lines;
                 if is_terminal || text.len() >= terminal::BUFFER_BYTES {
-                    terminal::write(std::mem::take(&mut text))?;
+                    terminal::write(&text)?;
+                    text.clear();
                 }
                 Ok(())
             });

@@ -167,7 +167,12 @@ impl GetCommand {
                 totals.count = totals.count.max(chunk.count);
                 printer.format_pairs(&chunk.kvs, |text| {
                     // Like etcdctl, this must work on a host without space for temporary files.
-                    parts.push(spool.append(&text).map(|offset| (offset, text.len())).map_err(|_| text));
+                    parts.push(
+                        spool
+                            .append(text)
+                            .map(|offset| (offset, text.len()))
+                            .map_err(|_| text.to_vec()),
+                    );
                     Ok(())
                 })?;
             }
@@ -207,7 +212,7 @@ impl GetCommand {
         let count = part.count;
         printer.print_start(&part)?;
         loop {
-            printer.format_pairs(&part.kvs, terminal::write)?;
+            printer.format_pairs(&part.kvs, |text| terminal::write(text))?;
             let printed = part.kvs.len() as i64;
             let Some(last) = part.kvs.last().filter(|_| part.more && printed != request.limit) else {
                 return printer.print_end(&RangeResponse { count, ..part });

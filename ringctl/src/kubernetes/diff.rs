@@ -1,7 +1,7 @@
 //! Unified diffs of stored values: Kubernetes' objects in YAML, and other JSON with one member on each line.
 
 use super::json;
-use super::stored::{self, StoredValue};
+use super::stored;
 use similar::TextDiff;
 use std::time::Duration;
 
@@ -35,8 +35,8 @@ pub(crate) fn diff(before: Option<&[u8]>, after: Option<&[u8]>, managed_fields: 
 }
 
 fn render(value: &[u8]) -> String {
-    let indented = json::indent(value).filter(|_| matches!(StoredValue::decode(value), StoredValue::Other));
-    indented.unwrap_or_else(|| stored::render(value).0)
+    let indented = stored::summary(value).is_none().then(|| json::indent(value));
+    indented.flatten().unwrap_or_else(|| stored::render(value).0)
 }
 
 /// Takes the entries of `metadata.managedFields` out of an object in YAML, and returns them.

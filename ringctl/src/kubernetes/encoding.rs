@@ -48,7 +48,7 @@ fn text(value: &Value) -> String {
 impl Encoding {
     pub(crate) fn of(value: &[u8]) -> Encoding {
         match StoredValue::decode(value) {
-            StoredValue::Object { object, .. } | StoredValue::UnknownType(object) => Encoding::Plain {
+            StoredValue::Object(object) | StoredValue::UnknownType(object) => Encoding::Plain {
                 api_version: text(&object["apiVersion"]),
                 kind: text(&object["kind"]),
             },
@@ -56,7 +56,7 @@ impl Encoding {
                 Some(id) => format!("{how}, key ID {id}"),
                 None => how,
             }),
-            StoredValue::Malformed(_) => Encoding::Malformed,
+            StoredValue::Malformed => Encoding::Malformed,
             StoredValue::Other => Encoding::Foreign,
         }
     }

@@ -44,7 +44,7 @@ pub(crate) fn indent(value: &[u8]) -> Option<String> {
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
-        if letter == '\n' || super::yaml::is_printable(letter) {
+        if letter == '\n' || super::yaml_scalar::is_printable(letter) {
             escaped.push(letter);
         } else {
             escaped += &format!("\\u{:04x}", u32::from(letter));

@@ -2,8 +2,8 @@
 
 use super::cbor;
 use super::limits::{DEPTH_MAX, DecodeError, FIELDS_MAX};
-use super::node::{Entry, Node};
 use super::schema::{Field, FieldType, SCHEMA, Shape};
+use super::sink::{Collection, Scalar, Sink, send_json, send_value};
 use super::wire::{WireMessage, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, SecondsFormat};
@@ -13,119 +13,169 @@ use std::collections::BTreeSet;
 /// The number of unknown fields that are named.
 const UNKNOWN_FIELDS_MAX: usize = 10;
 
-#[derive(Default)]
-pub(crate) struct Decoder {
+pub(super) struct Decoder<'s, S> {
+    pub sink: &'s mut S,
     /// The fields that have a value but are not in the schema, as `MESSAGE field NUMBER`.
     pub unknown_fields: BTreeSet<String>,
     /// Whether to leave out the JSON and CBOR within the object, such as the sets of its managed fields.
-    skips_raw: bool,
+    pub skips_raw: bool,
     depth: usize,
     field_count: usize,
 }
 
-impl Decoder {
-    pub(super) fn without_raw() -> Decoder {
+/// A value whose kind is known. Only a scalar can be omitted.
+enum Decoded<'a> {
+    Scalar(Scalar<'a>),
+    Message(&'static str, &'a [u8]),
+    /// A message whose field 1 is a list of strings.
+    Strings(&'a [u8]),
+    Json(&'a [u8]),
+    Cbor(&'a [u8]),
+}
+
+impl<'s, S: Sink> Decoder<'s, S> {
+    pub(super) fn new(sink: &'s mut S) -> Self {
         Decoder {
-            skips_raw: true,
-            ..Decoder::default()
+            sink,
+            unknown_fields: BTreeSet::new(),
+            skips_raw: false,
+            depth: 0,
+            field_count: 0,
         }
     }
 
-    pub(super) fn message<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Vec<Entry<'a>>, DecodeError> {
+    /// Sends the fields of a message as entries of the map that has begun.
+    pub(super) fn entries(&mut self, name: &str, bytes: &[u8]) -> Result<(), DecodeError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(DecodeError::TooDeep);
         }
-        let (fields, stored) = (SCHEMA.fields(name), WireMessage::parse(bytes)?);
+        let (message, stored) = (SCHEMA.message(name), WireMessage::parse(bytes)?);
+        let mut present = 0u128;
         for (number, value) in &stored.0 {
-            let is_unknown = !matches!(value, WireValue::Number(0) | WireValue::Bytes([]))
-                && fields.iter().all(|field| u64::from(field.number) != *number);
-            if is_unknown && self.unknown_fields.len() < UNKNOWN_FIELDS_MAX {
+            let position = usize::try_from(*number)
+                .ok()
+                .and_then(|number| *message.positions.get(number)?);
+            if let Some(position) = position {
+                present |= 1 << position;
+            } else if !matches!(value, WireValue::Number(0) | WireValue::Bytes([]))
+                && self.unknown_fields.len() < UNKNOWN_FIELDS_MAX
+            {
                 self.unknown_fields.insert(format!("{name} field {number}"));
             }
         }
-        let mut entries = Vec::with_capacity(fields.len().min(stored.0.len()));
-        for field in fields {
-            match self.field(field, &stored)? {
-                Node::Map(inlined) if field.shape == Shape::Inline => entries.extend(inlined),
-                value if field.omits_zero && is_zero(field, &value) => {}
-                value => entries.push((field.name.into(), value)),
+        let mut shown = present | message.always_shown;
+        while shown != 0 {
+            let position = shown.trailing_zeros();
+            shown &= shown - 1;
+            let field = &message.fields[position as usize];
+            if present & (1 << position) != 0 {
+                self.present_field(field, &stored)?;
+            } else if matches!(field.shape, Shape::One | Shape::Inline) && field.element != FieldType::Bytes {
+                self.single_field(field, zero(field.element))?;
+            } else {
+                self.sink.name(field.name);
+                self.sink.scalar(Scalar::Null);
             }
         }
         self.depth -= 1;
-        Ok(entries)
+        Ok(())
     }
 
-    fn field<'a>(&mut self, field: &Field, stored: &WireMessage<'a>) -> Result<Node<'a>, DecodeError> {
+    fn present_field(&mut self, field: &Field, stored: &WireMessage) -> Result<(), DecodeError> {
         let element = field.element;
-        match (field.shape, stored.last(field.number)) {
-            (Shape::One | Shape::Inline, None) if element == FieldType::Bytes => Ok(Node::Null),
-            (Shape::One | Shape::Inline, None) => self.value(element, zero(element)),
-            (Shape::Optional | Shape::List | Shape::Map, None) => Ok(Node::Null),
-            (Shape::One | Shape::Inline | Shape::Optional, Some(value)) => self.value(element, value),
-            (Shape::List, Some(_)) => {
-                let mut list = Vec::new();
-                for value in stored.all(field.number) {
-                    if element.is_varint() {
-                        for number in value.numbers() {
-                            list.push(self.value(element, WireValue::Number(number?))?);
-                        }
-                    } else {
-                        list.push(self.value(element, value)?);
-                    }
+        let collection = match field.shape {
+            Shape::List => Collection::List,
+            Shape::Map => Collection::Map,
+            _ => return self.single_field(field, stored.last(field.number).unwrap_or(zero(element))),
+        };
+        self.sink.name(field.name);
+        self.sink.begin(collection);
+        for value in stored.all(field.number) {
+            if collection == Collection::Map {
+                let entry = WireMessage::parse(value.bytes()?)?;
+                self.sink.name(&entry.text(1)?);
+                self.value(element, entry.last(2).unwrap_or(zero(element)))?;
+            } else if element.is_varint() {
+                for number in value.numbers() {
+                    self.value(element, WireValue::Number(number?))?;
                 }
-                Ok(Node::List(list))
+            } else {
+                self.value(element, value)?;
             }
-            (Shape::Map, Some(_)) => {
-                let mut entries = Vec::new();
-                for entry in stored.all(field.number) {
-                    let entry = WireMessage::parse(entry.bytes()?)?;
-                    let value = self.value(element, entry.last(2).unwrap_or(zero(element)))?;
-                    entries.push((entry.text(1)?, value));
-                }
-                Ok(Node::map(entries))
+        }
+        self.sink.end();
+        Ok(())
+    }
+
+    fn single_field(&mut self, field: &Field, value: WireValue) -> Result<(), DecodeError> {
+        match self.decode(field.element, value)? {
+            Decoded::Message(name, bytes) if field.shape == Shape::Inline => self.entries(name, bytes),
+            Decoded::Scalar(scalar) if field.omits_zero && is_zero(field, &scalar) => Ok(()),
+            decoded => {
+                self.sink.name(field.name);
+                self.send(decoded)
             }
         }
     }
 
-    fn value<'a>(&mut self, element: FieldType, value: WireValue<'a>) -> Result<Node<'a>, DecodeError> {
+    fn value(&mut self, element: FieldType, value: WireValue) -> Result<(), DecodeError> {
+        let decoded = self.decode(element, value)?;
+        self.send(decoded)
+    }
+
+    fn send(&mut self, decoded: Decoded) -> Result<(), DecodeError> {
+        match decoded {
+            Decoded::Scalar(scalar) => self.sink.scalar(scalar),
+            Decoded::Message(name, bytes) => {
+                self.sink.begin(Collection::Map);
+                self.entries(name, bytes)?;
+                self.sink.end();
+            }
+            Decoded::Strings(bytes) => {
+                self.sink.begin(Collection::List);
+                for item in WireMessage::parse(bytes)?.all(1) {
+                    self.sink.scalar(Scalar::String(text(item)?));
+                }
+                self.sink.end();
+            }
+            Decoded::Json(bytes) => send_json(bytes, self.sink)?,
+            Decoded::Cbor(bytes) => send_value(&cbor::decode(bytes)?, self.sink),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn decode<'a>(&mut self, element: FieldType, value: WireValue<'a>) -> Result<Decoded<'a>, DecodeError> {
         self.field_count += 1;
         if self.field_count > FIELDS_MAX {
             return Err(DecodeError::TooManyFields);
         }
         let wrapper = || WireMessage::parse(value.bytes()?);
-        Ok(match element {
-            FieldType::Bool => Node::Bool(value.number()? != 0),
-            FieldType::Int32 => Node::Number((value.number()? as i32).into()),
-            FieldType::Int64 => Node::Number((value.number()? as i64).into()),
-            FieldType::String => Node::String(text(value)?),
-            FieldType::Bytes => Node::String(BASE64_STANDARD.encode(value.bytes()?).into()),
-            FieldType::Message(name) => Node::map(self.message(name, value.bytes()?)?),
-            FieldType::Time | FieldType::MicroTime if value.bytes()?.is_empty() => Node::Null,
-            FieldType::Strings => {
-                let strings = wrapper()?;
-                Node::List(
-                    strings
-                        .all(1)
-                        .map(|item| text(item).map(Node::String))
-                        .collect::<Result<_, _>>()?,
-                )
-            }
-            FieldType::Time => Node::String(time(&wrapper()?, SecondsFormat::Secs)?.into()),
-            FieldType::MicroTime => Node::String(time(&wrapper()?, SecondsFormat::Micros)?.into()),
-            FieldType::Quantity => Node::String(text(wrapper()?.last(1).unwrap_or(WireValue::Bytes(b"0")))?),
+        Ok(Decoded::Scalar(match element {
+            FieldType::Bool => Scalar::Bool(value.number()? != 0),
+            FieldType::Int32 => Scalar::Number((value.number()? as i32).into()),
+            FieldType::Int64 => Scalar::Number((value.number()? as i64).into()),
+            FieldType::String => Scalar::String(text(value)?),
+            FieldType::Bytes => Scalar::String(BASE64_STANDARD.encode(value.bytes()?).into()),
+            FieldType::Message(name) => return Ok(Decoded::Message(name, value.bytes()?)),
+            FieldType::Time | FieldType::MicroTime if value.bytes()?.is_empty() => Scalar::Null,
+            FieldType::Strings => return Ok(Decoded::Strings(value.bytes()?)),
+            FieldType::Time => Scalar::String(time(&wrapper()?, SecondsFormat::Secs)?.into()),
+            FieldType::MicroTime => Scalar::String(time(&wrapper()?, SecondsFormat::Micros)?.into()),
+            FieldType::Quantity => Scalar::String(text(wrapper()?.last(1).unwrap_or(WireValue::Bytes(b"0")))?),
             FieldType::IntOrString => match wrapper()? {
-                number if number.integer(1)? == 0 => Node::Number((number.integer(2)? as i32).into()),
-                string => Node::String(string.text(3)?),
+                number if number.integer(1)? == 0 => Scalar::Number((number.integer(2)? as i32).into()),
+                string => Scalar::String(string.text(3)?),
             },
-            FieldType::Raw if self.skips_raw => Node::Null,
+            FieldType::Raw if self.skips_raw => Scalar::Null,
             FieldType::Raw => match wrapper()?.bytes(1)? {
-                [] => Node::Null,
+                [] | b"null" => Scalar::Null,
                 // JSON starts with ASCII, and a CBOR map or tag does not.
-                raw @ [0x80..=0xff, ..] => cbor::decode(raw)?.into(),
-                raw => Node::from_json(raw)?,
+                raw @ [0x80..=0xff, ..] => return Ok(Decoded::Cbor(raw)),
+                raw => return Ok(Decoded::Json(raw)),
             },
-        })
+        }))
     }
 }
 
@@ -138,14 +188,13 @@ fn zero(element: FieldType) -> WireValue<'static> {
 }
 
 /// Whether Go's value is the zero value of its type. A pointer to a zero value is not.
-fn is_zero(field: &Field, value: &Node) -> bool {
+fn is_zero(field: &Field, value: &Scalar) -> bool {
     match value {
-        Node::Null => true,
+        Scalar::Null => true,
         _ if field.shape != Shape::One => false,
-        Node::Bool(value) => !value,
-        Node::Number(number) => number.as_i64() == Some(0),
-        Node::String(text) => text.is_empty(),
-        Node::List(_) | Node::Map(_) => false,
+        Scalar::Bool(value) => !value,
+        Scalar::Number(number) => number.as_i64() == Some(0),
+        Scalar::String(text) => text.is_empty(),
     }
 }
 

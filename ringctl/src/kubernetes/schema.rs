@@ -16,8 +16,36 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(incl
 pub(crate) struct Schema {
     /// The name of the message for each API version and kind.
     kinds: FxHashMap<(&'static str, &'static str), &'static str>,
-    /// The fields of each are sorted by name.
-    messages: FxHashMap<&'static str, Vec<Field>>,
+    messages: FxHashMap<&'static str, Message>,
+}
+
+#[derive(Default)]
+pub(crate) struct Message {
+    /// Sorted by name.
+    pub fields: Vec<Field>,
+    /// The positions in `fields` of those that appear in JSON even if they are absent.
+    pub always_shown: u128,
+    /// The position in `fields` of each number.
+    pub positions: Vec<Option<u8>>,
+}
+
+impl Message {
+    fn index(&mut self) {
+        assert!(self.fields.len() <= 128, "a message in schema.txt has too many fields");
+        self.fields.sort_by_key(|field| field.name);
+        for (position, field) in (0..).zip(&self.fields) {
+            let number = field.number as usize;
+            self.positions.resize(self.positions.len().max(number + 1), None);
+            self.positions[number] = Some(position);
+            // The zero value of a message or a quantity is not omitted.
+            let is_composite = matches!(
+                field.element,
+                FieldType::Message(_) | FieldType::Quantity | FieldType::Strings
+            );
+            let has_zero = matches!(field.shape, Shape::One | Shape::Inline) && is_composite;
+            self.always_shown |= u128::from(!field.omits_zero || has_zero) << position;
+        }
+    }
 }
 
 pub(crate) struct Field {
@@ -66,7 +94,7 @@ impl Schema {
                 ["kind", api_version, kind, name] => drop(schema.kinds.insert((api_version, kind), name)),
                 ["message", name] => message = name,
                 [number, name, shape, element, ref options @ ..] => {
-                    schema.messages.entry(message).or_default().push(Field {
+                    schema.messages.entry(message).or_default().fields.push(Field {
                         number: number.parse().expect("a field number in schema.txt"),
                         name,
                         shape: Shape::parse(shape),
@@ -77,9 +105,7 @@ impl Schema {
                 _ => unreachable!("invalid line in schema.txt: {line}"),
             }
         }
-        for fields in schema.messages.values_mut() {
-            fields.sort_by_key(|field| field.name);
-        }
+        schema.messages.values_mut().for_each(Message::index);
         schema
     }
 
@@ -88,8 +114,13 @@ impl Schema {
         kinds.get(&(api_version, kind)).copied()
     }
 
-    pub(super) fn fields(&self, message: &str) -> &[Field] {
-        self.messages.get(message).map_or(&[], Vec::as_slice)
+    pub(super) fn message(&self, name: &str) -> &Message {
+        static EMPTY: Message = Message {
+            fields: Vec::new(),
+            always_shown: 0,
+            positions: Vec::new(),
+        };
+        self.messages.get(name).unwrap_or(&EMPTY)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Converts the objects that the apiserver stores in a version that it no longer serves, so that kubectl accepts them.
 
 use super::limits::VALUE_BYTES_MAX;
-use super::node::Node;
 use serde_json::{Map, Value, json};
 
 /// The fields that `v1beta1` has once for all versions of a CustomResourceDefinition, with their names in `v1`.
@@ -17,18 +16,13 @@ const WEBHOOK_FIELDS: [(&str, &str); 2] = [
     ("webhookClientConfig", "clientConfig"),
 ];
 
-/// Returns the stored API version if the object was converted.
-pub(super) fn convert(object: &mut Node<'_>) -> Option<String> {
-    object
-        .text("apiVersion")
-        .filter(|version| version.ends_with(".k8s.io/v1beta1"))?;
-    let mut value = std::mem::replace(object, Node::Null).into();
-    let stored = convert_value(&mut value);
-    *object = value.into();
-    stored
+/// Whether [`convert`] can apply to an object of this API version.
+pub(super) fn may_convert(api_version: &str) -> bool {
+    api_version.ends_with(".k8s.io/v1beta1")
 }
 
-fn convert_value(object: &mut Value) -> Option<String> {
+/// Returns the stored API version if the object was converted.
+pub(super) fn convert(object: &mut Value) -> Option<String> {
     let stored = object["apiVersion"].as_str()?.to_string();
     match (stored.as_str(), object["kind"].as_str()?) {
         ("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition") if fits_converted(&object["spec"]) => {
@@ -92,7 +86,7 @@ mod tests {
             let spec = json!({"validation": "x".repeat(100_000), "versions": vec![json!({}); versions]});
             let version = "apiextensions.k8s.io/v1beta1";
             let mut object = json!({"apiVersion": version, "kind": "CustomResourceDefinition", "spec": spec});
-            assert_eq!(convert_value(&mut object).is_some(), is_converted);
+            assert_eq!(convert(&mut object).is_some(), is_converted);
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Recognizes and decodes the forms in which the apiserver stores an object, and prints them as YAML documents.
 
 use super::limits::{DecodeError, VALUE_BYTES_MAX};
-use super::node::Node;
+use super::protobuf::Decoder;
 use super::schema::{OBJECT_META, SCHEMA};
+use super::sink::{Collection, Scalar, Sink, TreeBuilder, send_json, send_value};
 use super::wire::WireMessage;
-use super::{cbor, compression, protobuf, served, yaml};
+use super::{cbor, compression, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd_keys::printable;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// Precedes a `runtime.Unknown`, the envelope of a protobuf object.
@@ -16,97 +19,169 @@ const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
 const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 /// The part of an encrypted value that is searched for the name of its key.
 const ENCRYPTED_HEADER_BYTES_MAX: usize = 256;
-/// The fields of a [`summary`], at any depth.
-const SUMMARY_NAMES: [&str; 8] = [
-    "creationTimestamp",
-    "deletionGracePeriodSeconds",
-    "deletionTimestamp",
-    "kind",
-    "managedFields",
-    "metadata",
-    "time",
-    "uid",
-];
 
-pub(crate) enum StoredValue<Tree = Value> {
-    Object {
-        object: Tree,
-        /// The protobuf fields that the object lacks, because the schema does not have them.
-        unknown_fields: BTreeSet<String>,
-    },
-    /// A protobuf object whose type is not in the schema, with only `apiVersion`, `kind` and `metadata`.
-    UnknownType(Tree),
+pub(crate) enum StoredValue {
+    Object(Value),
+    /// A protobuf object whose type is not in the schema, with only its [`summary`].
+    UnknownType(Value),
     /// Describes the provider and the key.
     Encrypted(String),
     /// Starts like a protobuf, CBOR or compressed object, but is not one.
-    Malformed(DecodeError),
+    Malformed,
     /// Not a value of Kubernetes.
     Other,
 }
 
-/// How much of an object is decoded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
-    Whole,
-    /// At least `apiVersion`, `kind` and `metadata`, without the sets of the managed fields.
-    Metadata,
+/// How a value is stored, which its first bytes tell.
+enum Form<'a> {
+    Protobuf(Envelope<'a>),
+    Cbor(&'a [u8]),
+    Json(&'a [u8]),
+    Other,
 }
 
-/// Decodes a value, and passes it to `read`.
-fn decode<T>(bytes: &[u8], extent: Extent, read: impl FnOnce(StoredValue<Node<'_>>) -> T) -> T {
-    if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
-        return read(StoredValue::Encrypted(describe_encryption(rest)));
+impl Form<'_> {
+    /// `bytes` are without their compression frame.
+    fn of(bytes: &[u8]) -> Result<Form<'_>, DecodeError> {
+        let size = check_size(bytes);
+        if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
+            size.and_then(|()| Envelope::parse(envelope)).map(Form::Protobuf)
+        } else if bytes.starts_with(cbor::PREFIX) {
+            size.map(|()| Form::Cbor(bytes))
+        } else if bytes.trim_ascii_start().starts_with(b"{") && size.is_ok() {
+            Ok(Form::Json(bytes))
+        } else {
+            Ok(Form::Other)
+        }
     }
-    let bytes = match compression::unframe(bytes) {
-        Ok(bytes) => bytes,
-        Err(error) => return read(StoredValue::Malformed(error)),
-    };
-    let bytes = &bytes[..];
-    let decoded = if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
-        check_size(bytes).and_then(|()| decode_envelope(envelope, extent))
-    } else if bytes.starts_with(cbor::PREFIX) {
-        check_size(bytes)
-            .and_then(|()| cbor::decode(bytes))
-            .map(|object| from_json(object.into()))
-    } else if bytes.trim_ascii_start().starts_with(b"{") && check_size(bytes).is_ok() {
-        Ok(Node::from_json(bytes).map_or(StoredValue::Other, from_json))
-    } else {
-        Ok(StoredValue::Other)
-    };
-    read(decoded.unwrap_or_else(StoredValue::Malformed))
+
+    /// Sends an object whole, and returns the fields that the schema lacks. `None` if this is no object of a known
+    /// type, in which case `sink` may have received a part.
+    fn send(&self, sink: &mut impl Sink) -> Result<Option<BTreeSet<String>>, DecodeError> {
+        match self {
+            Form::Protobuf(envelope) => envelope.send(sink),
+            Form::Cbor(bytes) => {
+                send_value(&cbor::decode(bytes)?, sink);
+                Ok(Some(BTreeSet::new()))
+            }
+            Form::Json(bytes) => Ok(send_json(bytes, sink).ok().map(|()| BTreeSet::new())),
+            Form::Other => Ok(None),
+        }
+    }
 }
 
-/// An object with only its `kind` and those parts of its `metadata` that tell its identity and its times. The rest of a
-/// protobuf object is not checked.
-pub(crate) fn summary(bytes: &[u8]) -> Option<Value> {
-    decode(bytes, Extent::Metadata, |stored| {
-        let (StoredValue::Object { mut object, .. } | StoredValue::UnknownType(mut object)) = stored else {
-            return None;
+/// A `runtime.Unknown`.
+struct Envelope<'a> {
+    api_version: Cow<'a, str>,
+    kind: Cow<'a, str>,
+    raw: &'a [u8],
+}
+
+impl Envelope<'_> {
+    fn parse(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
+        let envelope = WireMessage::parse(bytes)?;
+        let type_meta = WireMessage::parse(envelope.bytes(1)?)?;
+        Ok(Envelope {
+            api_version: type_meta.text(1)?,
+            kind: type_meta.text(2)?,
+            raw: envelope.bytes(2)?,
+        })
+    }
+
+    fn send(&self, sink: &mut impl Sink) -> Result<Option<BTreeSet<String>>, DecodeError> {
+        let Some(message) = SCHEMA.message_of(&self.api_version, &self.kind) else {
+            return Ok(None);
         };
-        object.retain(&SUMMARY_NAMES);
-        Some(object.into())
-    })
+        sink.begin(Collection::Map);
+        for (name, value) in [("apiVersion", &self.api_version), ("kind", &self.kind)] {
+            sink.name(name);
+            sink.scalar(Scalar::String(value.clone()));
+        }
+        let mut decoder = Decoder::new(sink);
+        decoder.entries(message, self.raw)?;
+        decoder.sink.end();
+        Ok(Some(decoder.unknown_fields))
+    }
+
+    /// The type and the metadata, without the sets of the managed fields.
+    fn summary(&self) -> Value {
+        let mut tree = TreeBuilder::default();
+        tree.begin(Collection::Map);
+        let mut decoder = Decoder::new(&mut tree);
+        decoder.skips_raw = true;
+        // By convention, every object has its metadata in field 1.
+        if WireMessage::parse(self.raw)
+            .and_then(|fields| decoder.entries(OBJECT_META, fields.bytes(1)?))
+            .is_ok()
+        {
+            tree.end();
+        }
+        let mut object = json!({"apiVersion": self.api_version, "kind": self.kind});
+        object["metadata"] = tree.value;
+        object
+    }
+}
+
+/// What a [`summary`] has of an object in JSON. The parser skips the rest.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct JsonSummary {
+    api_version: String,
+    kind: String,
+    metadata: Option<JsonMetadata>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct JsonMetadata {
+    uid: Value,
+    creation_timestamp: Value,
+    deletion_timestamp: Value,
+    deletion_grace_period_seconds: Value,
+    managed_fields: Option<Vec<JsonManagedFields>>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct JsonManagedFields {
+    time: Value,
+}
+
+/// An object with at least its type, and those parts of its `metadata` that tell its identity and its times. The rest
+/// of a protobuf object is not checked.
+pub(crate) fn summary(bytes: &[u8]) -> Option<Value> {
+    match Form::of(&compression::unframe(bytes).ok()?).ok()? {
+        Form::Protobuf(envelope) => Some(envelope.summary()),
+        Form::Json(bytes) => serde_json::to_value(serde_json::from_slice::<JsonSummary>(bytes).ok()?).ok(),
+        Form::Cbor(_) => StoredValue::decode(bytes).into_object(),
+        Form::Other => None,
+    }
 }
 
 impl StoredValue {
     pub(crate) fn decode(bytes: &[u8]) -> StoredValue {
-        decode(bytes, Extent::Whole, |stored| match stored {
-            StoredValue::Object { object, unknown_fields } => StoredValue::Object {
-                object: object.into(),
-                unknown_fields,
-            },
-            StoredValue::UnknownType(known) => StoredValue::UnknownType(known.into()),
-            StoredValue::Encrypted(how) => StoredValue::Encrypted(how),
-            StoredValue::Malformed(error) => StoredValue::Malformed(error),
-            StoredValue::Other => StoredValue::Other,
-        })
+        if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
+            return StoredValue::Encrypted(describe_encryption(rest));
+        }
+        let decoded = compression::unframe(bytes).and_then(|bytes| {
+            let form = Form::of(&bytes)?;
+            let mut tree = TreeBuilder::default();
+            let is_sent = form.send(&mut tree)?.is_some();
+            let has_type = tree.value["apiVersion"].is_string() && tree.value["kind"].is_string();
+            Ok(match form {
+                _ if is_sent && has_type => StoredValue::Object(tree.value),
+                Form::Protobuf(envelope) => StoredValue::UnknownType(envelope.summary()),
+                _ => StoredValue::Other,
+            })
+        });
+        decoded.unwrap_or(StoredValue::Malformed)
     }
 
     /// The object, or as much of it as is known.
     pub(crate) fn into_object(self) -> Option<Value> {
         match self {
-            StoredValue::Object { object, .. } | StoredValue::UnknownType(object) => Some(object),
-            StoredValue::Encrypted(_) | StoredValue::Malformed(_) | StoredValue::Other => None,
+            StoredValue::Object(object) | StoredValue::UnknownType(object) => Some(object),
+            StoredValue::Encrypted(_) | StoredValue::Malformed | StoredValue::Other => None,
         }
     }
 }
@@ -115,14 +190,6 @@ fn check_size(bytes: &[u8]) -> Result<(), DecodeError> {
     (bytes.len() <= VALUE_BYTES_MAX)
         .then_some(())
         .ok_or(DecodeError::TooLarge)
-}
-
-fn from_json(object: Node<'_>) -> StoredValue<Node<'_>> {
-    if object.text("apiVersion").is_none() || object.text("kind").is_none() {
-        return StoredValue::Other;
-    }
-    let unknown_fields = BTreeSet::new();
-    StoredValue::Object { object, unknown_fields }
 }
 
 fn describe_encryption(rest: &[u8]) -> String {
@@ -144,38 +211,6 @@ pub(super) fn kms_key_id(bytes: &[u8]) -> Option<String> {
     Some(printable(WireMessage::parse(encrypted_object).ok()?.bytes(2).ok()?))
 }
 
-fn decode_envelope(envelope: &[u8], extent: Extent) -> Result<StoredValue<Node<'_>>, DecodeError> {
-    let envelope = WireMessage::parse(envelope)?;
-    let (type_meta, raw) = (WireMessage::parse(envelope.bytes(1)?)?, envelope.bytes(2)?);
-    let (api_version, kind) = (type_meta.text(1)?, type_meta.text(2)?);
-    let message = SCHEMA
-        .message_of(&api_version, &kind)
-        .filter(|_| extent == Extent::Whole);
-    let mut decoder = match extent {
-        Extent::Whole => protobuf::Decoder::default(),
-        Extent::Metadata => protobuf::Decoder::without_raw(),
-    };
-    let mut entries = match message {
-        Some(message) => decoder.message(message, raw)?,
-        None => {
-            // By convention, every object has its metadata in field 1.
-            let metadata = WireMessage::parse(raw).and_then(|fields| decoder.message(OBJECT_META, fields.bytes(1)?));
-            vec![("metadata".into(), metadata.map_or(Node::Null, Node::map))]
-        }
-    };
-    entries.extend([
-        ("apiVersion".into(), Node::String(api_version)),
-        ("kind".into(), Node::String(kind)),
-    ]);
-    if message.is_none() {
-        return Ok(StoredValue::UnknownType(Node::map(entries)));
-    }
-    Ok(StoredValue::Object {
-        object: Node::map(entries),
-        unknown_fields: decoder.unknown_fields,
-    })
-}
-
 /// A stream of YAML documents, one for each key.
 #[derive(Default)]
 pub(crate) struct Documents {
@@ -189,9 +224,7 @@ impl Documents {
     pub(crate) fn push(&mut self, key: &[u8], details: &str, value: Option<&[u8]>) {
         self.text.extend(["---\n# ", &printable(key), ": ", details, "\n"]);
         if let Some(value) = value {
-            let (body, is_complete) = render(value);
-            self.text += &body;
-            self.incomplete += usize::from(!is_complete);
+            self.incomplete += usize::from(!append(&mut self.text, value));
         }
     }
 }
@@ -206,52 +239,76 @@ pub(crate) fn warn_of_incomplete(count: usize) {
 /// Returns a value as YAML, and whether that shows all of it. An object that cannot be decoded becomes a comment, so
 /// that kubectl never applies a part of it.
 pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
-    decode(bytes, Extent::Whole, |stored| render_decoded(bytes, stored))
+    let mut text = String::new();
+    let is_complete = append(&mut text, bytes);
+    (text, is_complete)
 }
 
-fn render_decoded(bytes: &[u8], stored: StoredValue<Node<'_>>) -> (String, bool) {
-    let comment = |text: String| (format!("# {text} ({} bytes)\n", bytes.len()), false);
-    match stored {
-        StoredValue::Object {
-            mut object,
-            unknown_fields,
-        } => {
-            let conversion = served::convert(&mut object).map(|stored| format!("# converted from {stored}\n"));
-            let omissions = (unknown_fields.iter()).map(|field| format!("# omitted: unknown {field}\n"));
-            let notes = conversion.into_iter().chain(omissions);
-            let mut text = String::with_capacity(2 * bytes.len());
-            text.extend(notes);
-            yaml::write(&mut text, &object);
-            (text, unknown_fields.is_empty())
+/// Like [`render`], at the end of `text`.
+fn append(text: &mut String, bytes: &[u8]) -> bool {
+    let start = text.len();
+    text.reserve(2 * bytes.len());
+    let problem = if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
+        format!("encrypted with {}", describe_encryption(rest))
+    } else {
+        match compression::unframe(bytes).and_then(|bytes| append_plain(text, &bytes)) {
+            Ok(Ok(is_complete)) => return is_complete,
+            Ok(Err(type_name)) => format!("unknown type {type_name}"),
+            Err(error) => format!("cannot be decoded: {error}"),
         }
-        StoredValue::UnknownType(known) => {
-            let name = |field: &str| printable(known.text(field).unwrap_or_default().as_bytes());
-            comment(format!("unknown type {} {}", name("apiVersion"), name("kind")))
-        }
-        StoredValue::Encrypted(how) => comment(format!("encrypted with {how}")),
-        StoredValue::Malformed(error) => comment(format!("cannot be decoded: {error}")),
-        StoredValue::Other => {
-            let bytes = compression::unframe(bytes).unwrap_or(bytes.into());
-            match str::from_utf8(&bytes) {
-                Ok(value) => {
-                    let mut text = String::new();
-                    yaml::write(
-                        &mut text,
-                        &Node::Map(vec![("value".into(), Node::String(value.into()))]),
-                    );
-                    (text, true)
-                }
-                Err(_) => (format!("value: !!binary {}\n", BASE64_STANDARD.encode(&bytes)), true),
+    };
+    text.truncate(start);
+    *text += &format!("# {problem} ({} bytes)\n", bytes.len());
+    false
+}
+
+/// Appends a value that is neither encrypted nor compressed. The inner error is the name of an unknown type.
+fn append_plain(text: &mut String, bytes: &[u8]) -> Result<Result<bool, String>, DecodeError> {
+    let (start, form) = (text.len(), Form::of(bytes)?);
+    let (sent, type_names) = yaml::append(text, |writer| (form.send(writer), writer.type_names.clone()));
+    let (Some(unknown_fields), [Some(api_version), Some(_)]) = (sent?, type_names) else {
+        text.truncate(start);
+        match (form, str::from_utf8(bytes)) {
+            (Form::Protobuf(Envelope { api_version, kind, .. }), _) => {
+                return Ok(Err([api_version, kind]
+                    .map(|name| printable(name.as_bytes()))
+                    .join(" ")));
             }
+            (_, Ok(value)) => yaml::append(text, |writer| {
+                writer.begin(Collection::Map);
+                writer.name("value");
+                writer.scalar(Scalar::String(value.into()));
+                writer.end();
+            }),
+            (_, Err(_)) => *text += &format!("value: !!binary {}\n", BASE64_STANDARD.encode(bytes)),
+        }
+        return Ok(Ok(true));
+    };
+    let mut notes = String::new();
+    if served::may_convert(&api_version) {
+        let mut tree = TreeBuilder::default();
+        form.send(&mut tree)?;
+        if let Some(stored) = served::convert(&mut tree.value) {
+            notes = format!("# converted from {stored}\n");
+            text.truncate(start);
+            yaml::append(text, |writer| send_value(&tree.value, writer));
         }
     }
+    notes.extend(
+        unknown_fields
+            .iter()
+            .map(|field| format!("# omitted: unknown {field}\n")),
+    );
+    if !notes.is_empty() {
+        text.insert_str(start, &notes);
+    }
+    Ok(Ok(unknown_fields.is_empty()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use prost::encoding::{WireType, encode_key, encode_varint};
-    use serde_json::json;
 
     fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
         let mut encoded = Vec::new();
@@ -325,10 +382,17 @@ mod tests {
             "managedFields": [{"time": at(9)}],
         });
         for stored in [&protobuf[..], json.as_bytes()] {
-            assert_eq!(
-                summary(stored),
-                Some(json!({"kind": "ConfigMap", "metadata": metadata}))
-            );
+            let found = summary(stored).unwrap();
+            assert_eq!(found["kind"], "ConfigMap");
+            assert!(found["data"].is_null() && found["metadata"]["managedFields"][0]["fieldsV1"].is_null());
+            for path in [
+                "/uid",
+                "/creationTimestamp",
+                "/deletionTimestamp",
+                "/managedFields/0/time",
+            ] {
+                assert_eq!(found["metadata"].pointer(path), metadata.pointer(path), "{path}");
+            }
         }
     }
 

@@ -2,17 +2,18 @@
 
 use super::limits::{DecodeError, FIELDS_MAX};
 use ringd_wire_format::protobuf::{Fields, Value as WireValue};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// Most messages have no more fields than this.
 const TYPICAL_FIELDS: usize = 16;
 
 /// The numbers and values of a message's fields, in their stored order.
-pub(crate) struct WireMessage<'a>(pub Vec<(u64, WireValue<'a>)>);
+pub(crate) struct WireMessage<'a>(pub SmallVec<(u64, WireValue<'a>), TYPICAL_FIELDS>);
 
 impl<'a> WireMessage<'a> {
     pub(super) fn parse(message: &'a [u8]) -> Result<WireMessage<'a>, DecodeError> {
-        let mut fields = Vec::with_capacity(message.len().div_ceil(2).min(TYPICAL_FIELDS));
+        let mut fields = SmallVec::new();
         for field in Fields::of(message) {
             if fields.len() == FIELDS_MAX {
                 return Err(DecodeError::TooManyFields);
@@ -48,5 +49,7 @@ impl<'a> WireMessage<'a> {
 
 /// Like Go's JSON encoder, this replaces invalid UTF-8.
 pub(super) fn text(value: WireValue<'_>) -> Result<Cow<'_, str>, DecodeError> {
-    Ok(String::from_utf8_lossy(value.bytes()?))
+    let bytes = value.bytes()?;
+    // The strict check is several times as fast.
+    Ok(str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from))
 }

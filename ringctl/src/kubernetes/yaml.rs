@@ -1,218 +1,318 @@
-//! Writes JSON values as YAML, in kubectl's layout.
+//! Writes an object as YAML, in kubectl's layout, while it is being decoded.
 //!
-//! kubectl reads YAML 1.1, in which `no`, `0755` and `1_000` are not strings. Libraries for YAML 1.2 leave those
-//! unquoted, so this writer quotes every string that is not certain to be one in both versions.
+//! A map's entries are written as they come. The apiserver stores most of them in order, and the text of the others is
+//! sorted when their map ends.
 
 use super::limits::INDENTED_BYTES_MAX;
-use super::node::Node;
+use super::sink::{Collection, Scalar, Sink};
+use super::yaml_scalar::Text;
 use std::fmt::Write;
+use std::ops::Range;
 
 const INDENT: usize = 2;
 /// A longer key needs the explicit form `? KEY`. YAML's limit is 1024 characters.
 const IMPLICIT_KEY_BYTES_MAX: usize = 1000;
-/// The words that are booleans or null, in any letter case.
-const RESERVED_WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
-/// The indented form has become too large.
-struct TooLarge;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    Indented,
+    /// Each of the object's fields is on one line.
+    Flow,
+}
 
-/// Appends an object. The decoders have bounded its depth. If indentation would make it too large, each of its fields
-/// gets one line.
-pub(super) fn write(text: &mut String, object: &Node) {
+/// A collection that has begun.
+#[derive(Clone, Copy)]
+struct Open {
+    collection: Collection,
+    is_flow: bool,
+    indent: usize,
+    /// Whether its first entry begins a line, instead of following a `- ` or a `: `.
+    is_below_key: bool,
+    is_empty: bool,
+    is_sorted: bool,
+    /// Whether its last key has the explicit form.
+    is_explicit: bool,
+    /// Where its entries begin in `Writer::entries`.
+    first_entry: usize,
+}
+
+/// An entry of a map that has begun.
+struct Entry {
+    /// Its part of `Writer::names`.
+    name: Range<usize>,
+    /// Where its text begins, after any indentation or comma.
+    start: usize,
+}
+
+pub(super) struct Writer<'a> {
+    text: &'a mut String,
+    /// The length of `text` from which the indented layout is given up.
+    text_max: usize,
+    layout: Layout,
+    open: Vec<Open>,
+    entries: Vec<Entry>,
+    names: String,
+    /// The object's `apiVersion` and `kind`, where those are strings.
+    pub type_names: [Option<String>; 2],
+}
+
+/// Appends the object that `send` gives a writer. If indentation would make it too large, `send` is called again.
+pub(super) fn append<T>(text: &mut String, send: impl Fn(&mut Writer<'_>) -> T) -> T {
     let start = text.len();
-    if let (Err(TooLarge), Node::Map(entries)) = (write_value(text, object, 0), object) {
-        text.truncate(start);
-        for (key, value) in entries {
-            if write_key(text, key, write_scalar) {
-                text.push('\n');
+    let mut writer = Writer::new(text, Layout::Indented);
+    let result = send(&mut writer);
+    if !writer.is_too_large() {
+        return result;
+    }
+    text.truncate(start);
+    send(&mut Writer::new(text, Layout::Flow))
+}
+
+impl<'a> Writer<'a> {
+    /// Appends to `text`.
+    fn new(text: &'a mut String, layout: Layout) -> Writer<'a> {
+        Writer {
+            text_max: match layout {
+                Layout::Indented => text.len() + INDENTED_BYTES_MAX,
+                Layout::Flow => usize::MAX,
+            },
+            text,
+            layout,
+            open: Vec::with_capacity(16),
+            entries: Vec::with_capacity(64),
+            names: String::with_capacity(1024),
+            type_names: [None, None],
+        }
+    }
+
+    /// If so, the text is unusable, and the object needs [`Layout::Flow`].
+    fn is_too_large(&self) -> bool {
+        self.text.len() > self.text_max
+    }
+
+    #[inline]
+    fn pad(&mut self, width: usize) {
+        const SPACES: &str = "                                ";
+        if self.is_too_large() {
+            return;
+        }
+        // A copy of a fixed length needs no call.
+        let end = self.text.len() + width;
+        while self.text.len() < end {
+            self.text.push_str(SPACES);
+        }
+        self.text.truncate(end);
+    }
+
+    /// Writes what precedes the next entry or item of the innermost collection.
+    #[inline]
+    fn separate(&mut self) {
+        let Some(open) = self.open.last_mut() else { return };
+        let is_first = std::mem::take(&mut open.is_empty);
+        let open = *open;
+        if open.is_flow {
+            if !is_first {
+                self.text.push_str(", ");
             }
-            text.push_str(": ");
-            write_flow(text, value);
-            text.push('\n');
+        } else if !is_first {
+            self.pad(open.indent);
+        } else if open.is_below_key {
+            // This replaces the space after the colon.
+            self.text.pop();
+            self.text.push('\n');
+            self.pad(open.indent);
         }
     }
-}
 
-/// Writes a value whose first line is already indented.
-fn write_value(text: &mut String, value: &Node, indent: usize) -> Result<(), TooLarge> {
-    let continue_line = |text: &mut String, index: usize| pad(text, if index == 0 { 0 } else { indent });
-    match value {
-        Node::Map(entries) if !entries.is_empty() => {
-            for (index, (key, value)) in entries.iter().enumerate() {
-                continue_line(text, index)?;
-                write_entry(text, key, value, indent)?;
+    /// Writes what precedes a value, and returns the collection that it is in.
+    #[inline]
+    fn begin_value(&mut self) -> Option<Open> {
+        let parent = *self.open.last()?;
+        if parent.collection == Collection::List {
+            self.separate();
+            if !parent.is_flow {
+                self.text.push_str("- ");
             }
         }
-        Node::List(items) if !items.is_empty() => {
-            for (index, item) in items.iter().enumerate() {
-                continue_line(text, index)?;
-                text.push_str("- ");
-                write_value(text, item, indent + INDENT)?;
-            }
-        }
-        Node::String(string) if fits_literal_block(string) => {
-            text.push_str(if string.ends_with('\n') { "|\n" } else { "|-\n" });
-            for line in string.lines() {
-                pad(text, if line.is_empty() { 0 } else { indent })?;
-                text.extend([line, "\n"]);
-            }
-        }
-        Node::String(string) => {
-            write_scalar(text, string);
-            text.push('\n');
-        }
-        other => {
-            write_flow(text, other);
-            text.push('\n');
+        Some(parent)
+    }
+
+    #[inline]
+    fn end_value(&mut self) {
+        if self.open.last().is_none_or(|parent| !parent.is_flow) {
+            self.text.push('\n');
         }
     }
-    Ok(())
-}
 
-fn write_entry(text: &mut String, key: &str, value: &Node, indent: usize) -> Result<(), TooLarge> {
-    let is_explicit = write_key(text, key, write_scalar);
-    if is_explicit {
-        text.push('\n');
-        pad(text, indent)?;
-    }
-    let nested = match value {
-        Node::Map(entries) if !entries.is_empty() && !is_explicit => indent + INDENT,
-        Node::List(items) if !items.is_empty() && !is_explicit => indent,
-        _ => {
-            text.push_str(": ");
-            return write_value(text, value, indent + INDENT);
-        }
-    };
-    text.push_str(":\n");
-    pad(text, nested)?;
-    write_value(text, value, nested)
-}
-
-/// Returns whether the key is so long that it has the explicit form.
-fn write_key(text: &mut String, key: &str, write: impl Fn(&mut String, &str)) -> bool {
-    let start = text.len();
-    write(text, key);
-    let is_explicit = text.len() - start > IMPLICIT_KEY_BYTES_MAX;
-    if is_explicit {
-        text.insert_str(start, "? ");
-    }
-    is_explicit
-}
-
-/// Writes a value on one line. Commas and brackets end a plain string there, so all strings are quoted.
-fn write_flow(text: &mut String, value: &Node) {
-    let separator = |index| if index == 0 { "" } else { ", " };
-    match value {
-        Node::Null => text.push_str("null"),
-        Node::Bool(value) => text.push_str(if *value { "true" } else { "false" }),
-        Node::Number(number) => _ = write!(text, "{number}"),
-        Node::String(string) => write_quoted(text, string),
-        Node::List(items) => {
-            text.push('[');
-            for (index, item) in items.iter().enumerate() {
-                text.push_str(separator(index));
-                write_flow(text, item);
-            }
-            text.push(']');
-        }
-        Node::Map(entries) => {
-            text.push('{');
-            for (index, (key, value)) in entries.iter().enumerate() {
-                text.push_str(separator(index));
-                write_key(text, key, write_quoted);
-                text.push_str(": ");
-                write_flow(text, value);
-            }
-            text.push('}');
+    /// Notes a value of the object itself.
+    fn note_type(&mut self, value: Option<&str>) {
+        let name = self.entries.last().map(|entry| &self.names[entry.name.clone()]);
+        if let Some(at) = ["apiVersion", "kind"]
+            .into_iter()
+            .position(|wanted| Some(wanted) == name)
+        {
+            self.type_names[at] = value.map(str::to_string);
         }
     }
-}
 
-fn pad(text: &mut String, mut width: usize) -> Result<(), TooLarge> {
-    const SPACES: &str = "                                ";
-    while width > 0 {
-        let part = width.min(SPACES.len());
-        text.push_str(&SPACES[..part]);
-        width -= part;
-    }
-    if text.len() > INDENTED_BYTES_MAX {
-        Err(TooLarge)
-    } else {
-        Ok(())
-    }
-}
-
-/// Whether a string of several lines can be a literal block without indicators for its leading or trailing space.
-fn fits_literal_block(string: &str) -> bool {
-    string.contains('\n')
-        && !string.starts_with([' ', '\t', '\n'])
-        && !string.ends_with("\n\n")
-        && string
-            .lines()
-            .all(|line| !line.ends_with([' ', '\t']) && line.split('\t').all(is_all_printable))
-        && !string.contains('\r')
-}
-
-/// Writes a string on one line.
-fn write_scalar(text: &mut String, string: &str) {
-    if is_plain(string) {
-        text.push_str(string);
-    } else {
-        write_quoted(text, string);
-    }
-}
-
-fn write_quoted(text: &mut String, string: &str) {
-    if is_all_printable(string) {
-        if has_byte(string, |byte| byte == b'"' || byte == b'\\') {
-            text.extend(["'", &string.replace('\'', "''"), "'"]);
+    /// Sorts the text of a map's entries by name, and keeps only the last with each name.
+    #[cold]
+    fn sort(&mut self, map: Open) {
+        let separator = if map.is_flow {
+            ", ".to_string()
         } else {
-            text.extend(["\"", string, "\""]);
-        }
-        return;
+            " ".repeat(map.indent)
+        };
+        let entries = &self.entries[map.first_entry..];
+        let ends = (entries[1..].iter().map(|next| next.start - separator.len())).chain([self.text.len()]);
+        let part = |(entry, end): (&Entry, usize)| (&self.names[entry.name.clone()], &self.text[entry.start..end]);
+        let mut parts = Vec::from_iter(entries.iter().zip(ends).map(part));
+        parts.reverse();
+        parts.sort_by_key(|(name, _)| *name);
+        parts.dedup_by_key(|(name, _)| *name);
+        let sorted = Vec::from_iter(parts.into_iter().map(|(_, text)| text)).join(&separator);
+        self.text.truncate(entries[0].start);
+        self.text.push_str(&sorted);
     }
-    text.push('"');
-    for c in string.chars() {
-        match c {
-            '"' | '\\' => text.extend(['\\', c]),
-            '\n' => text.push_str("\\n"),
-            '\t' => text.push_str("\\t"),
-            c if is_printable(c) => text.push(c),
-            c => _ = write!(text, "\\u{:04x}", u32::from(c)),
+}
+
+impl Sink for Writer<'_> {
+    #[inline]
+    fn scalar(&mut self, scalar: Scalar<'_>) {
+        let indent = self.begin_value().map_or(0, |parent| parent.indent + INDENT);
+        if self.open.len() == 1 {
+            self.note_type(if let Scalar::String(string) = &scalar {
+                Some(string)
+            } else {
+                None
+            });
+        }
+        match scalar {
+            Scalar::Null => self.text.push_str("null"),
+            Scalar::Bool(value) => self.text.push_str(if value { "true" } else { "false" }),
+            Scalar::Number(number) => _ = write!(self.text, "{number}"),
+            // Commas and brackets would end a plain string there.
+            Scalar::String(string) if self.layout == Layout::Flow => Text::of(&string).write_quoted(self.text),
+            Scalar::String(string) => match Text::of(&string) {
+                scalar if scalar.fits_literal_block() => {
+                    self.text.push_str(if string.ends_with('\n') { "|" } else { "|-" });
+                    for line in string.lines() {
+                        self.text.push('\n');
+                        self.pad(if line.is_empty() { 0 } else { indent });
+                        self.text.push_str(line);
+                    }
+                }
+                scalar => scalar.write(self.text),
+            },
+        }
+        self.end_value();
+    }
+
+    #[inline]
+    fn begin(&mut self, collection: Collection) {
+        let parent = self.begin_value();
+        if self.open.len() == 1 {
+            self.note_type(None);
+        }
+        let is_below_key = parent.is_some_and(|parent| parent.collection == Collection::Map && !parent.is_explicit);
+        let is_flow = parent.is_some() && self.layout == Layout::Flow;
+        if is_flow {
+            self.text.push(if collection == Collection::Map { '{' } else { '[' });
+        }
+        // kubectl does not indent a list below its key.
+        let step = if is_below_key && collection == Collection::List {
+            0
+        } else {
+            INDENT
+        };
+        self.open.push(Open {
+            collection,
+            is_flow,
+            indent: parent.map_or(0, |parent| parent.indent + step),
+            is_below_key,
+            is_empty: true,
+            is_sorted: true,
+            is_explicit: false,
+            first_entry: self.entries.len(),
+        });
+    }
+
+    #[inline]
+    fn name(&mut self, name: &str) {
+        self.separate();
+        let Some(map) = self.open.last_mut() else { return };
+        if let Some(previous) = self.entries[map.first_entry..].last() {
+            let previous = &self.names.as_bytes()[previous.name.clone()];
+            // Names are short and differ early, so a loop is faster than a call of memcmp.
+            map.is_sorted &= previous.iter().copied().lt(name.bytes());
+        }
+        let start = self.text.len();
+        self.entries.push(Entry {
+            name: self.names.len()..self.names.len() + name.len(),
+            start,
+        });
+        self.names.push_str(name);
+        if map.is_flow {
+            Text::of(name).write_quoted(self.text);
+        } else {
+            Text::of(name).write(self.text);
+        }
+        map.is_explicit = self.text.len() - start > IMPLICIT_KEY_BYTES_MAX;
+        let map = *map;
+        if map.is_explicit {
+            self.text.insert_str(start, "? ");
+            if !map.is_flow {
+                self.text.push('\n');
+                self.pad(map.indent);
+            }
+        }
+        self.text.push_str(": ");
+    }
+
+    #[inline]
+    fn end(&mut self) {
+        let Some(open) = self.open.pop() else { return };
+        if !open.is_sorted && !self.is_too_large() {
+            self.sort(open);
+        }
+        if let Some(first) = self.entries.get(open.first_entry) {
+            self.names.truncate(first.name.start);
+            self.entries.truncate(open.first_entry);
+        }
+        let is_map = open.collection == Collection::Map;
+        if open.is_flow {
+            self.text.push(if is_map { '}' } else { ']' });
+        } else if open.is_empty {
+            self.text.push_str(if is_map { "{}" } else { "[]" });
+        } else {
+            return;
+        }
+        self.end_value();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubernetes::sink::{send_json, send_value};
+    use serde_json::Value;
+
+    #[test]
+    fn unsorted_and_repeated_names_are_written_like_the_sorted_map() {
+        let long = "k".repeat(1001);
+        let inner =
+            format!(r#"{{"z": [{{"b": "x\ny", "a": {{}}}}, []], "{long}": {{"d": 1, "c": "it's\""}}, "z": [[2]]}}"#);
+        let json = format!(r#"{{"b": [{{"y": "x\ny\n", "x": {inner}}}], "a": 1, "c": {inner}, "a": null}}"#);
+        let sorted: Value = serde_json::from_str(&json).unwrap();
+        for layout in [Layout::Indented, Layout::Flow] {
+            let [mut found, mut expected] = [(); 2].map(|()| String::new());
+            send_json(json.as_bytes(), &mut Writer::new(&mut found, layout)).unwrap();
+            send_value(&sorted, &mut Writer::new(&mut expected, layout));
+            assert_eq!(found, expected);
+            assert!(
+                found.starts_with("a: null\nb:") && found.contains(r#"'it''s"'"#),
+                "{found}"
+            );
         }
     }
-    text.push('"');
-}
-
-fn is_plain(string: &str) -> bool {
-    static IS_PLAIN: [bool; 256] = {
-        let mut table = [false; 256];
-        let mut byte = 0;
-        while byte < 128 {
-            table[byte as usize] =
-                matches!(byte, b'a'..=b'z' | b'@'..=b'Z' | b'+'..=b':' | b' ' | b'_' | b'=' | b'(' | b')');
-            byte += 1;
-        }
-        table
-    };
-    string.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
-        && string.bytes().all(|byte| IS_PLAIN[usize::from(byte)])
-        && !string.ends_with([' ', ':'])
-        && !string.contains(": ")
-        && !RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(string))
-}
-
-/// It never stops early, so that the compiler can test many bytes at once.
-fn has_byte(string: &str, is_wanted: impl Fn(u8) -> bool) -> bool {
-    string.bytes().fold(false, |is_found, byte| is_found | is_wanted(byte))
-}
-
-fn is_all_printable(string: &str) -> bool {
-    !has_byte(string, |byte| !(b' '..=b'~').contains(&byte)) || string.chars().all(is_printable)
-}
-
-/// Excludes control characters, YAML's other line breaks, and the marks that change the direction of a terminal's text.
-pub(super) fn is_printable(c: char) -> bool {
-    !c.is_control()
-        && !matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }

@@ -13,14 +13,19 @@ pub(crate) fn quote(bytes: impl AsRef<[u8]>) -> String {
         return text;
     }
     let mut quoted = String::with_capacity(text.len());
-    for character in text.chars() {
+    let mut rest = text.as_str();
+    while let Some(start) = rest.bytes().position(|byte| !byte.is_ascii()) {
+        quoted.push_str(&rest[..start]);
+        let mut characters = rest[start..].chars();
+        let character = characters.next().unwrap_or_default();
+        rest = characters.as_str();
         match u32::from(character) {
-            _ if character.is_ascii() || is_printable(character) => quoted.push(character),
+            _ if is_printable(character) => quoted.push(character),
             code @ ..=0xffff => quoted += &format!("\\u{code:04x}"),
             code => quoted += &format!("\\U{code:08x}"),
         }
     }
-    quoted
+    quoted + rest
 }
 
 /// Go prints letters, marks, numbers, punctuation and symbols.

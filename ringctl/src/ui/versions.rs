@@ -80,7 +80,7 @@ fn content(stored: &[u8], query: Query) -> Result<Value> {
     let decoded = StoredValue::decode(stored);
     let is_kubernetes = !matches!(decoded, StoredValue::Other);
     let indented = json::indent(&plain).or_else(|| match decoded {
-        StoredValue::Object { object, .. } => json::indent(object.to_string().as_bytes()),
+        StoredValue::Object(object) => json::indent(object.to_string().as_bytes()),
         _ => None,
     });
     let is_binary = |letter: char| letter.is_control() && !letter.is_ascii_whitespace();

@@ -182,7 +182,7 @@ pub(super) fn decode_message(encoded: &[u8]) -> String {
 
 /// Text in double quotes with escapes, as Go's `%q` prints it.
 pub fn quote(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len() + 2);
+    let mut out = String::with_capacity(bytes.len() + bytes.len() / 4 + 2);
     out.push('"');
     // `write!` is several times slower, and most of a binary value is escaped.
     let escape = |out: &mut String, byte: u8| {
@@ -190,9 +190,17 @@ pub fn quote(bytes: &[u8]) -> String {
         out.extend([byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
     };
     for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
+        let mut rest = chunk.valid();
+        loop {
+            let is_special = |byte: u8| !(b' '..=b'~').contains(&byte) || byte == b'"' || byte == b'\\';
+            let (plain, tail) = rest.split_at(rest.bytes().position(is_special).unwrap_or(rest.len()));
+            out.push_str(plain);
+            let mut characters = tail.chars();
+            let Some(character) = characters.next() else { break };
+            rest = characters.as_str();
             match character {
-                '"' | '\\' => out.extend(['\\', character]),
+                '"' => out.push_str("\\\""),
+                '\\' => out.push_str("\\\\"),
                 '\x07' => out.push_str("\\a"),
                 '\x08' => out.push_str("\\b"),
                 '\x0c' => out.push_str("\\f"),
@@ -200,7 +208,7 @@ pub fn quote(bytes: &[u8]) -> String {
                 '\r' => out.push_str("\\r"),
                 '\t' => out.push_str("\\t"),
                 '\x0b' => out.push_str("\\v"),
-                '\0'..=' ' | '\x7f' if character != ' ' => escape(&mut out, character as u8),
+                '\0'..' ' | '\x7f' => escape(&mut out, character as u8),
                 '\u{80}'..='\u{a0}' | '\u{ad}' => {
                     let _ = write!(out, "\\u{:04x}", character as u32);
                 }

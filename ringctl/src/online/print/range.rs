@@ -35,7 +35,7 @@ impl RangePrinter {
 
     pub(crate) fn print(mut self, response: &RangeResponse) -> Result {
         self.print_start(response)?;
-        self.format_pairs(&response.kvs, terminal::write)?;
+        self.format_pairs(&response.kvs, |text| terminal::write(text))?;
         self.print_end(response)
     }
 
@@ -61,27 +61,35 @@ impl RangePrinter {
     }
 
     /// Passes the text of the next pairs to `write`.
-    pub(crate) fn format_pairs(&mut self, pairs: &[KeyValue], mut write: impl FnMut(Vec<u8>) -> Result) -> Result {
+    pub(crate) fn format_pairs(&mut self, pairs: &[KeyValue], mut write: impl FnMut(&[u8]) -> Result) -> Result {
         let mut text = self.text();
+        let mut documents = Documents::default();
+        // A format uses only one of the two.
+        let mut flush = |text: &mut TextOutputBuffer, documents: &mut Documents| {
+            write(if documents.text.is_empty() {
+                text.bytes()
+            } else {
+                documents.text.as_bytes()
+            })?;
+            text.bytes().clear();
+            documents.text.clear();
+            Ok(())
+        };
         for pair in pairs {
             match self.printer.format {
                 Format::Simple | Format::Table => text.key_value(pair),
                 Format::Fields => text.key_value_fields("", pair),
                 Format::Json => _ = text.push(json_separator(self.has_pairs)).push(pair.to_json()),
                 Format::Protobuf => prost::encoding::message::encode(PAIRS_FIELD, pair, text.bytes()),
-                Format::Yaml => {
-                    let mut document = Documents::default();
-                    push_document(&mut document, "", pair);
-                    self.incomplete += document.incomplete;
-                    text.push(document.text);
-                }
+                Format::Yaml => push_document(&mut documents, "", pair),
             }
             self.has_pairs = true;
-            if text.bytes().len() >= terminal::BUFFER_BYTES {
-                write(std::mem::replace(&mut text, self.text()).into_bytes())?;
+            if text.bytes().len() + documents.text.len() >= terminal::BUFFER_BYTES {
+                flush(&mut text, &mut documents)?;
             }
         }
-        write(text.into_bytes())
+        self.incomplete += documents.incomplete;
+        flush(&mut text, &mut documents)
     }
 
     /// Prints the `more` and `count` of `last`.
