@@ -111,7 +111,7 @@ class Verdict(InDirectory):
             (rows.P50, (55, 55, 55, 55, 55), False),
             (rows.P50, (120, 120, 120, 120, 120), True),
             (rows.P99, (120, 120, 120, 120, 120), False),
-            (rows.LOG_CORES, (200, 200, 200, 200, 200), False),
+            (rows.LOG_CORE, (200, 200, 200, 200, 200), False),
         ):
             runs = {"ringd": [{figure.path: value} for value in values], "old": [{figure.path: 100}] * 5}
             self.assertEqual(report.is_worse(runs, figure, 10, 0.8), expected, (figure, values))

@@ -47,9 +47,9 @@ class FullLoad(Updates):
         return runner.cluster(name, *self.member_flags, tls=self.tls)
 
     def counters(self, cluster: Cluster) -> tuple[float, float, float]:
-        """The revision, a member's mean number of syncs, and the CPU time of all log cores."""
+        """The revision, a member's mean number of syncs, and the CPU time of the leader's log core."""
         syncs = 0 if self.tls else statistics.fmean(metrics(each.address)[SYNCS] for each in cluster.members)
-        tasks = [task for each in cluster.members for task in Path(f"/proc/{each.process.pid}/task").iterdir()]
+        tasks = Path(f"/proc/{cluster.leader.process.pid}/task").iterdir()
         return gateway.revision(cluster.address), syncs, sum(map(log_core_seconds, tasks))
 
     def measure(self, runner: Runner, cluster: Cluster) -> Json:
@@ -107,12 +107,12 @@ class Small(Updates):
 RATE = Judged("updates", "rate", "/s", is_higher_better=True)
 P50, CPU = Judged("p50", "p50_us", "ms"), Judged("CPU per write", "server_cpu_us", "µs")
 P99 = Judged("p99", "p99_us", "ms", noise_factor=3)
-LOG_CORES = Figure("log cores' CPU per write", "log_core_us", "µs")
+LOG_CORE = Figure("the leader's log core per write", "log_core_us", "µs")
 IN_FLIGHT = Figure("in flight", "in_flight", "")
-COSTS = (objects.CPU, LOG_CORES, Figure("entries per sync", "sync_entries", ""))
+COSTS = (objects.CPU, LOG_CORE, Figure("entries per sync", "sync_entries", ""))
 # The heartbeats' latency is not judged, because a cluster may trade it for throughput.
 FULL = (RATE, IN_FLIGHT, objects.HEARTBEAT_P99, *COSTS, objects.CANCELLED)
-WITH_TLS = (RATE, Figure("creates", "creates.rate", "/s"), LOG_CORES)
+WITH_TLS = (RATE, Figure("creates", "creates.rate", "/s"), LOG_CORE)
 PACED = AtFollower("paced", "200 pod updates/s at a follower", (CPU, P50, P99), ("--rate", 200, *NO_HEARTBEATS))
 PACED = replace(PACED, keys=EVERYDAY_PODS, members=3)
 PODS_ROW = FullLoad("pods", "10 KB pods", FULL, keys=PODS)
