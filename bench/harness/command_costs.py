@@ -2,7 +2,7 @@
 
 On ringd, the time is that of ringctl and the server together, and the control is a plain `get` of all keys. On another
 source it is ringctl's, and the control is that `get` or the same command on ringd, whichever costs more. `make-mirror`
-is compared with the parallel puts that filled the store.
+is compared with the parallel puts that filled the store, and `history --diff` with `history -w yaml`.
 """
 
 import itertools
@@ -174,6 +174,8 @@ class Trial:
 
 def control_of(source: str, command: str, on_ringd: dict[str, Json]) -> float:
     same = on_ringd.get(command) if source != OURS else None
+    # A diff is made from the objects' YAML.
+    same = same or (on_ringd[f"{HISTORY} -w yaml"] if "--diff" in command else None)
     return float(max(on_ringd[GET]["cpu"], same["cpu"] if same else 0))
 
 

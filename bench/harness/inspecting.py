@@ -2,7 +2,8 @@
 
 The part `commands` times each command that reads all keys, in each output format and on each kind of source, with small
 keys, pods and custom resources, at two sizes. The control is a plain `get` from ringd, with the server's CPU time, or
-the same command on ringd if that costs more. That of `make-mirror` is parallel puts.
+the same command on ringd if that costs more. That of `make-mirror` is parallel puts, and that of `history --diff`
+is `history -w yaml`.
 
 In the part `large`, one store has many small keys, and another fewer large ones. Each is measured at a quarter of its
 size and in full, so the time per key shows whether it grows linearly. The first screen is the sequence of requests with
