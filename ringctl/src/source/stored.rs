@@ -247,7 +247,13 @@ impl StoredKeys {
         let mut bytes = 0;
         let mut more = false;
         let live = entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| !entry.is_live));
-        for entry in live.take(if request.count_only { 0 } else { count as usize }) {
+        let candidates = match limit {
+            _ if request.count_only => 0,
+            // Without an order or a filter, servers sort only the first keys: one more than the limit.
+            Some(limit) if request.sort_order() == SortOrder::None && !has_filters(request) => limit.saturating_add(1),
+            _ => usize::MAX,
+        };
+        for entry in live.take(candidates.min(count as usize)) {
             let entry = entry?;
             if !passes_filters(request, &entry) {
                 continue;
@@ -347,6 +353,12 @@ impl StoredKeys {
 
 fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
+fn has_filters(request: &RangeRequest) -> bool {
+    let of_mod = [request.min_mod_revision, request.max_mod_revision];
+    let of_create = [request.min_create_revision, request.max_create_revision];
+    of_mod != [0, 0] || of_create != [0, 0]
 }
 
 fn passes_filters(request: &RangeRequest, entry: &IndexEntry) -> bool {

@@ -13,7 +13,7 @@ use support::conversion::LAZY_COMMITS;
 use support::incompressible;
 use support::server::Program;
 
-const READS: [&str; 14] = [
+const READS: [&str; 16] = [
     "get /app/config",
     "get /app/gone",
     "get /app/config --rev=4",
@@ -21,6 +21,8 @@ const READS: [&str; 14] = [
     "get /app/jobs/1 /app/jobs/3 -w yaml",
     "get /app/jobs/2 --from-key --keys-only",
     "get / --prefix --keys-only --sort-by=MODIFY --order=DESCEND --limit=4",
+    "get /app/jobs/ --prefix --sort-by=VALUE --limit=1",
+    "get /app/jobs/ --prefix --sort-by=VALUE --limit=1 --min-mod-rev=1",
     "get /app/jobs/ --prefix --sort-by=VALUE --min-mod-rev=7 --print-value-only",
     // More than one part of the output, with a limit that ends in the second.
     "get /large/ --prefix --limit=6",
@@ -100,9 +102,9 @@ fn sources_answer_like_the_cluster(program: Program) {
     let scratch = tempfile::tempdir().unwrap();
     let snapshot = save(&server, scratch.path());
     let expected = answers(&server, "");
-    assert_eq!(expected[10], LEVEL);
+    assert_eq!(expected[12], LEVEL);
     let diff = r#"{\n-  \"replicas\": 2,\n+  \"replicas\": 3,\n   \"rate\": 1.10\n }"#;
-    assert!(expected[15].contains(diff), "{}", expected[15]);
+    assert!(expected[17].contains(diff), "{}", expected[17]);
     let directory = server.data_directory();
     if let Some(mut backup) = backup {
         backup.wait_for_revision(last);
