@@ -8,7 +8,8 @@ pub(super) const INDENTED_BYTES_MAX: usize = 16 << 20;
 pub(super) const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 /// The nesting depth of protobuf and CBOR. serde_json has the same limit.
 pub(super) const DEPTH_MAX: usize = 128;
-/// The fields of one decoded protobuf object. An empty message of two bytes expands to the zero values of its fields.
+/// The fields of one protobuf object, with those that it omits. An empty message of two bytes can expand to all of its
+/// fields.
 pub(super) const FIELDS_MAX: usize = 2_000_000;
 
 #[derive(Debug, thiserror::Error)]

@@ -65,6 +65,7 @@ impl<'s, S: Sink> Decoder<'s, S> {
             }
         }
         let mut shown = present | message.always_shown;
+        self.field_count += message.fields.len() - shown.count_ones() as usize;
         while shown != 0 {
             let position = shown.trailing_zeros();
             shown &= shown - 1;
