@@ -99,6 +99,8 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
         let channel = server.channel().await;
         channel.grant_lease(7, 1000).await;
+        // The member may notice the full disk before the next put, so there must already be a key to read.
+        channel.put("fill/00000", incompressible(0_usize, VALUE_BYTES)).await;
         // Another file fills the disk, and is then removed.
         let ballast = mount.path().join("ballast");
         let file = File::create(&ballast).expect("a file");
