@@ -277,6 +277,10 @@ mod tests {
             let mut request = InternalRaftRequest::default();
             let result = decode_proposal(&bytes, &mut request);
             assert_eq!(result, check_proposal(&bytes), "{bytes:?}");
+            let mut reused = InternalRaftRequest::default();
+            reused.txn.get_or_insert_default();
+            assert_eq!(result, decode_proposal(&bytes, &mut reused), "{bytes:?}");
+            assert!(result.is_err() || reused == request, "{bytes:?}");
             if let Ok(expected) = bounded::decode(bytes.clone()) {
                 assert_eq!(result.map(|()| request), Ok(expected), "{bytes:?}");
             }
