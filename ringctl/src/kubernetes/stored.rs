@@ -122,7 +122,7 @@ impl Envelope<'_> {
     }
 }
 
-/// What a [`summary`] has of an object in JSON. The parser skips the rest.
+/// The fields of a JSON object that its [`summary`] needs. The parser skips the rest.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct JsonSummary {
