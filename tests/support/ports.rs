@@ -14,8 +14,9 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Candidate ports, except for those in the ephemeral range.
-const CANDIDATES: RangeInclusive<u16> = 10_000..=65_000;
+/// Candidate ports, except for those in the ephemeral range. SeaweedFS and Azurite have fixed ports below these, which
+/// they bind after a test's members have started.
+const CANDIDATES: RangeInclusive<u16> = 20_000..=65_000;
 /// Linux's default ephemeral range, used if the actual one cannot be read.
 const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 /// Test processes begin their search for a free port this many ports apart, so that they rarely collide.
