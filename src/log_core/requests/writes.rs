@@ -50,6 +50,9 @@ impl Requests {
         if space::is_expanded(proposal.payload.len(), proposal.cost) {
             storage.expect_large_writes();
         }
+        let arriving_bytes = proposal.payload.len().max(proposal.cost.stored_bytes);
+        let has_capacity =
+            self.has_proposal_capacity(cx, health, storage) && !self.awaits_segment(cx, storage, arriving_bytes, now);
         let write = PendingWrite {
             id: (proposal.waiter.core, proposal.waiter.token),
             bytes: proposal.payload.len(),
@@ -58,9 +61,7 @@ impl Requests {
             deadline: self.proposals.client_deadline(&proposal),
             write: proposal,
         };
-        let verdict = self
-            .writes
-            .arrive(flow, write, self.has_proposal_capacity(cx, health, storage));
+        let verdict = self.writes.arrive(flow, write, has_capacity);
         verdict
             .into_iter()
             .for_each(|verdict| self.follow(cx, storage, verdict, now));
@@ -138,6 +139,12 @@ impl Requests {
         storage.checkpoints().lacks_headroom(self.pending_bytes())
             && health.may(cx, Operation::Checkpoint)
             && !cx.replica.node_ref().is_disk_stalled()
+    }
+
+    /// Whether writes must wait because the WAL cannot take all of them, and is about to get its next segment.
+    fn awaits_segment(&self, cx: &LogContext, storage: &Storage, arriving_bytes: usize, now: Duration) -> bool {
+        let (_, queued_bytes) = self.writes.queued();
+        storage.awaits_segment(cx, (self.pending_bytes() + arriving_bytes) as u64 + queued_bytes, now)
     }
 
     /// Carries out flow control's verdict on a write.
@@ -227,6 +234,7 @@ impl Requests {
         }
         self.complete_writes(cx);
         while self.has_proposal_capacity(cx, health, storage)
+            && !self.awaits_segment(cx, storage, 0, now)
             && let Some(verdict) = self.writes.poll(|write| estimate_again(write, &cx.state))
         {
             self.follow(cx, storage, verdict, now);

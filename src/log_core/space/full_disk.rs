@@ -9,14 +9,17 @@ use std::time::Duration;
 /// How long writes may continue without a next WAL segment. Freeing an older segment takes two checkpoints, at
 /// intervals of up to `CHECKPOINT_SPACE_RETRY`.
 const WAL_SPACE_GRACE: Duration = Duration::from_secs(5);
+/// The first part of that time, in which a write that needs the segment waits instead of being refused. It suffices
+/// for removing segments that were only retained, and hardly delays the refusal on a disk that stays full.
+const WAL_SPACE_WAIT: Duration = Duration::from_millis(500);
 
 /// The state of this member's disks.
 #[derive(Default)]
 pub(super) struct FullDisk {
     /// Whether the last checkpoint ran out of space.
     pages_are_full: bool,
-    /// Until when writes may continue, while the WAL has no space for its next segment.
-    wal_grace_until: Option<Duration>,
+    /// Since when the WAL has expected the space for its next segment from the removal of an older one.
+    wal_expects_since: Option<Duration>,
     /// Why writes are refused, while a disk is full.
     shortage: Option<String>,
 }
@@ -57,12 +60,36 @@ impl StorageSpaceTracker {
             self.disk.pages_are_full = false;
         }
         if !wal.no_space() {
-            self.disk.wal_grace_until = None;
+            self.disk.wal_expects_since = None;
             if !self.disk.pages_are_full && self.disk.shortage.take().is_some() {
                 tracing::warn!("disk space is available again; accepting writes");
             }
         }
-        self.check_wal(0, wal, checkpoints, now);
+        if wal.no_space() && wal.has_older_segment() {
+            self.disk.wal_expects_since.get_or_insert(now);
+        }
+        if !self.awaits_segment(0, wal, checkpoints, now) {
+            self.check_wal(0, wal, checkpoints, now);
+        }
+    }
+
+    /// Whether writes of `bytes` wait for the WAL's next segment.
+    pub(crate) fn awaits_segment(
+        &self,
+        bytes: u64,
+        wal: &wal::Writer,
+        checkpoints: &CheckpointScheduler,
+        now: Duration,
+    ) -> bool {
+        wal.no_space()
+            && self.disk.shortage.is_none()
+            && self.expects_segment_within(WAL_SPACE_WAIT, wal, now)
+            && !fits_without_segment(bytes, wal, checkpoints)
+    }
+
+    /// Whether the WAL has lacked its next segment for less than `limit`, and has had an older one to remove.
+    fn expects_segment_within(&self, limit: Duration, wal: &wal::Writer, now: Duration) -> bool {
+        (self.disk.wal_expects_since).map_or(wal.has_older_segment(), |since| now < since + limit)
     }
 
     /// Begins to refuse writes if the WAL has no next segment, and `bytes` more cannot do without one.
@@ -80,11 +107,7 @@ impl StorageSpaceTracker {
         if !wal.no_space() || self.disk.shortage.is_some() {
             return;
         }
-        if wal.has_older_segment() {
-            self.disk.wal_grace_until.get_or_insert(now + WAL_SPACE_GRACE);
-        }
-        let expects_segment = self.disk.wal_grace_until.is_some_and(|until| now < until);
-        if !(expects_segment && bytes < wal.spare_bytes() && checkpoints.fits_beside_reserve(bytes)) {
+        if !(self.expects_segment_within(WAL_SPACE_GRACE, wal, now) && fits_without_segment(bytes, wal, checkpoints)) {
             let directory = wal.directory().display();
             let reason = format!("the file system of {directory} is full: failed to preallocate a WAL segment");
             self.set_shortage(reason);
@@ -117,4 +140,9 @@ impl StorageSpaceTracker {
             self.disk.shortage = Some(reason);
         }
     }
+}
+
+/// Whether `bytes` more leave the space for deletions and compactions free, in the WAL and in the page file.
+fn fits_without_segment(bytes: u64, wal: &wal::Writer, checkpoints: &CheckpointScheduler) -> bool {
+    bytes < wal.spare_bytes() && checkpoints.fits_beside_reserve(bytes)
 }

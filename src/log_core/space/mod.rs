@@ -54,7 +54,8 @@
 //! The *reserve* and the *headroom* are preallocated blocks of the page file, so both are on the data volume. The WAL
 //! has no such reserve, and preallocates only its next segment, whose size `wal::capacity` chooses within
 //! `DiskLimits::segments`. While that preallocation fails, `full_disk` keeps writes that add data out of the second
-//! half of the newest segment (`wal::Writer::spare_bytes`).
+//! half of the newest segment (`wal::Writer::spare_bytes`). They wait briefly for the removal of an older segment, and
+//! are then refused.
 //!
 //! # Files
 //!

@@ -45,6 +45,12 @@ impl Storage {
         self.space.may_be_filled_by(bytes, facts(cx, &self.checkpoints))
     }
 
+    /// Whether writes of `bytes` wait for the WAL's next segment.
+    pub(crate) fn awaits_segment(&self, cx: &LogContext, bytes: u64, now: Duration) -> bool {
+        self.space
+            .awaits_segment(bytes, cx.replica.wal_ref(), &self.checkpoints, now)
+    }
+
     /// Whether the volumes of this member and of a quorum can hold an entry of `bytes` after `pending_bytes` of others.
     pub(crate) fn volumes_can_hold(&self, cx: &LogContext, bytes: usize, pending_bytes: usize) -> bool {
         self.space

@@ -222,6 +222,38 @@ fn a_restart_does_not_give_up_the_space_of_the_next_wal_segment() {
 }
 
 #[test]
+fn rule_8_write_waits_while_a_retained_segment_makes_room_for_the_next() {
+    let mut boot = options();
+    boot.replica.wal.max_wals = 0;
+    boot.replica.wal.segment_bytes = 2 * MIB as u64;
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
+    let put = || put_entry(sized_put("key", LARGE_VALUE_BYTES));
+    for _ in 0..40 {
+        harness.apply(put());
+        harness.compact().unwrap().result.unwrap();
+        harness.pass(Duration::from_secs(40));
+    }
+    // The retained segments are all the space that is left, so one of the next puts causes a failed preallocation.
+    harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
+    let mut completions = Vec::new();
+    while !harness.core.cx.replica.wal_ref().no_space() {
+        harness.disk.poll(&mut completions);
+        let is_idle = completions.is_empty();
+        for completion in completions.drain(..) {
+            harness.core.completed(completion).unwrap();
+        }
+        if !harness.core.iterate(&mut harness.disk, harness.now).unwrap() && is_idle {
+            assert!(
+                harness.propose(&put(), LARGE_VALUE_BYTES) < 200,
+                "the WAL never lacked space"
+            );
+        }
+    }
+    let large = put_entry(sized_put("key", MIB));
+    assert!(harness.request(large, MIB).is_ok());
+}
+
+#[test]
 fn deleting_keys_without_values_frees_the_reserve_for_their_tombstones() {
     let layout = KeyDeletionPattern {
         key_bytes: 900,
