@@ -93,6 +93,11 @@ def restored_etcd(runner: Runner, file: Path) -> AbstractContextManager[Cluster]
     return runner.cluster(REFERENCE, size=1, prepare=restore)
 
 
+def key_count(server: Server) -> int:
+    response = gateway.call(server.address, "kv/range", key=b"\0", range_end=b"\0", count_only=True)
+    return int(response.get("count", 0))
+
+
 def with_server(server: Server, work: Callable[[], Json]) -> Json:
     """Adds the server's CPU time to that of `work`."""
     before = server.cpu_seconds()
@@ -121,9 +126,9 @@ class Trial:
 
     def mirror(self, source: Server, destination: Server) -> Json:
         command = (self.ringctl, "make-mirror", destination.address, "--endpoints", source.address)
-        last = gateway.revision(source.address)
+        keys = key_count(source)
         with Process("make-mirror", self.runner.work / "mirror.log", command) as mirror:
-            until("the keys are copied", lambda: gateway.revision(destination.address) >= last, mirror, poll=0.05)
+            until("the keys are copied", lambda: key_count(destination) >= keys, mirror, poll=0.05)
             seconds = time.monotonic() - mirror.started_at
             return {"seconds": seconds, "cpu": mirror.cpu_seconds(), "peak": mirror.memory()["peak_bytes"]}
 

@@ -6,7 +6,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::program::Program;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{
@@ -20,9 +20,12 @@ use std::time::Duration;
 
 /// Keys per read of the initial copy.
 const PAGE_SIZE: u32 = 1000;
-/// The bounds on the puts of the initial copy that are in flight. They share the destination's syncs.
-const COPY_PUTS_MAX: usize = 256;
+/// The bounds on the transactions of the initial copy that are in flight. They share the destination's syncs.
+const COPY_CALLS_MAX: usize = 256;
 const COPY_BYTES_MAX: usize = 4 << 20;
+/// Small keys share a transaction within these bounds, because a call costs more than their puts.
+const BATCH_KEYS_MAX: usize = 16;
+const BATCH_BYTES_MAX: usize = 16 << 10;
 /// How often the number of mirrored writes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -59,8 +62,8 @@ struct Mirror {
     prefix: Bytes,
     destination_prefix: Bytes,
     operations_max: usize,
-    /// The most puts of the initial copy that are in flight.
-    puts_max: usize,
+    /// Whether the initial copy gives each key its own revision, in key order, as etcdctl does.
+    keeps_order: bool,
     writes: Cell<usize>,
 }
 
@@ -93,12 +96,7 @@ impl MakeMirror {
                 .ok()
                 .filter(|max| *max > 0)
                 .unwrap_or(usize::MAX),
-            // Concurrent puts are applied in any order, and etcdctl gives the keys their revisions in key order.
-            puts_max: if invocation.program == Program::Etcdctl {
-                1
-            } else {
-                COPY_PUTS_MAX
-            },
+            keeps_order: invocation.program == Program::Etcdctl,
             writes: Cell::new(0),
         };
         tokio::select! {
@@ -140,12 +138,16 @@ impl Mirror {
         while let Some(page) = pages.next().await.transpose()? {
             revision.get_or_insert(page.header.unwrap_or_default().revision);
             let largest = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).max();
-            let concurrency = (COPY_BYTES_MAX / largest.unwrap_or(1).max(1)).clamp(1, self.puts_max);
-            let put = |kv: KeyValue| self.destination.call(PutRequest::new(self.rename(&kv.key), kv.value));
-            let mut puts = stream::iter(page.kvs).map(put).buffer_unordered(concurrency);
-            while puts.next().await.transpose()?.is_some() {
-                self.writes.update(|writes| writes + 1);
-            }
+            let largest = largest.unwrap_or(1).max(1);
+            let (keys, calls) = if self.keeps_order {
+                (1, 1)
+            } else {
+                let keys = (BATCH_BYTES_MAX / largest).clamp(1, BATCH_KEYS_MAX.min(self.operations_max));
+                (keys, (COPY_BYTES_MAX / (keys * largest)).clamp(1, COPY_CALLS_MAX))
+            };
+            let batches =
+                stream::iter(page.kvs.chunks(keys)).map(|batch| self.write(batch.iter().map(|kv| self.put(kv))));
+            batches.buffer_unordered(calls).try_collect::<()>().await?;
         }
         revision.ok_or_else(|| Failure::error("the source returned no response to the initial read"))
     }
@@ -153,18 +155,28 @@ impl Mirror {
     async fn replay(&self, events: &[Event]) -> Result {
         let operation = |event: &Event| {
             let kv = event.kv.as_ref()?;
-            let request = match event.r#type() {
-                EventType::Put => Request::RequestPut(PutRequest::new(self.rename(&kv.key), kv.value.clone())),
+            Some(match event.r#type() {
+                EventType::Put => self.put(kv),
                 EventType::Delete => Request::RequestDeleteRange(DeleteRangeRequest::key(self.rename(&kv.key))),
-            };
-            Some(RequestOp { request: Some(request) })
+            })
         };
+        self.write(events.iter().filter_map(operation)).await
+    }
+
+    fn put(&self, kv: &KeyValue) -> Request {
+        Request::RequestPut(PutRequest::new(self.rename(&kv.key), kv.value.clone()))
+    }
+
+    /// Makes one revision in the destination cluster.
+    async fn write(&self, operations: impl Iterator<Item = Request>) -> Result {
+        let success = Vec::from_iter(operations.map(|request| RequestOp { request: Some(request) }));
+        let count = success.len();
         let request = TxnRequest {
-            success: events.iter().filter_map(operation).collect(),
+            success,
             ..TxnRequest::default()
         };
         self.destination.call(request).await?;
-        self.writes.update(|writes| writes + events.len());
+        self.writes.update(|writes| writes + count);
         Ok(())
     }
 

@@ -96,5 +96,5 @@ fn puts_of_a_first_copy_share_their_syncs() {
             .ok()
     };
     let syncs: u64 = metrics.lines().find_map(count).unwrap();
-    assert!((1..2000).contains(&syncs), "{syncs}");
+    assert!((1..300).contains(&syncs), "{syncs}");
 }
