@@ -2,7 +2,7 @@
 
 use super::cbor;
 use super::limits::{DEPTH_MAX, DecodeError, FIELDS_MAX};
-use super::schema::{Field, FieldType, SCHEMA, Shape};
+use super::schema::{Field, FieldType, MessageId, SCHEMA, Shape};
 use super::sink::{Collection, Scalar, Sink, send_json, send_value};
 use super::wire::{WireMessage, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -26,7 +26,7 @@ pub(super) struct Decoder<'s, S> {
 /// A value whose kind is known. Only a scalar can be omitted.
 enum Decoded<'a> {
     Scalar(Scalar<'a>),
-    Message(&'static str, &'a [u8]),
+    Message(MessageId, &'a [u8]),
     /// A message whose field 1 is a list of strings.
     Strings(&'a [u8]),
     Json(&'a [u8]),
@@ -45,12 +45,14 @@ impl<'s, S: Sink> Decoder<'s, S> {
     }
 
     /// Sends the fields of a message as entries of the map that has begun.
-    pub(super) fn entries(&mut self, name: &str, bytes: &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn entries(&mut self, id: MessageId, bytes: &[u8]) -> Result<(), DecodeError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(DecodeError::TooDeep);
         }
-        let (message, stored) = (SCHEMA.message(name), WireMessage::parse(bytes)?);
+        let message = SCHEMA.message(id);
+        let mut stored = WireMessage::default();
+        stored.read(bytes)?;
         let mut present = 0u128;
         for (number, value) in &stored.0 {
             let position = usize::try_from(*number)
@@ -61,7 +63,7 @@ impl<'s, S: Sink> Decoder<'s, S> {
             } else if !matches!(value, WireValue::Number(0) | WireValue::Bytes([]))
                 && self.unknown_fields.len() < UNKNOWN_FIELDS_MAX
             {
-                self.unknown_fields.insert(format!("{name} field {number}"));
+                self.unknown_fields.insert(format!("{} field {number}", message.name));
             }
         }
         let mut shown = present | message.always_shown;
@@ -92,9 +94,10 @@ impl<'s, S: Sink> Decoder<'s, S> {
         };
         self.sink.name(field.name);
         self.sink.begin(collection);
+        let mut entry = WireMessage::default();
         for value in stored.all(field.number) {
             if collection == Collection::Map {
-                let entry = WireMessage::parse(value.bytes()?)?;
+                entry.read(value.bytes()?)?;
                 self.sink.name(&entry.text(1)?);
                 self.value(element, entry.last(2).unwrap_or(zero(element)))?;
             } else if element.is_varint() {
@@ -111,7 +114,7 @@ impl<'s, S: Sink> Decoder<'s, S> {
 
     fn single_field(&mut self, field: &Field, value: WireValue) -> Result<(), DecodeError> {
         match self.decode(field.element, value)? {
-            Decoded::Message(name, bytes) if field.shape == Shape::Inline => self.entries(name, bytes),
+            Decoded::Message(id, bytes) if field.shape == Shape::Inline => self.entries(id, bytes),
             Decoded::Scalar(scalar) if field.omits_zero && is_zero(field, &scalar) => Ok(()),
             decoded => {
                 self.sink.name(field.name);
@@ -128,9 +131,9 @@ impl<'s, S: Sink> Decoder<'s, S> {
     fn send(&mut self, decoded: Decoded) -> Result<(), DecodeError> {
         match decoded {
             Decoded::Scalar(scalar) => self.sink.scalar(scalar),
-            Decoded::Message(name, bytes) => {
+            Decoded::Message(id, bytes) => {
                 self.sink.begin(Collection::Map);
-                self.entries(name, bytes)?;
+                self.entries(id, bytes)?;
                 self.sink.end();
             }
             Decoded::Strings(bytes) => {
@@ -146,31 +149,33 @@ impl<'s, S: Sink> Decoder<'s, S> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode<'a>(&mut self, element: FieldType, value: WireValue<'a>) -> Result<Decoded<'a>, DecodeError> {
         self.field_count += 1;
         if self.field_count > FIELDS_MAX {
             return Err(DecodeError::TooManyFields);
         }
-        let wrapper = || WireMessage::parse(value.bytes()?);
+        let mut wrapper = WireMessage::default();
         Ok(Decoded::Scalar(match element {
             FieldType::Bool => Scalar::Bool(value.number()? != 0),
             FieldType::Int32 => Scalar::Number((value.number()? as i32).into()),
             FieldType::Int64 => Scalar::Number((value.number()? as i64).into()),
             FieldType::String => Scalar::String(text(value)?),
             FieldType::Bytes => Scalar::String(BASE64_STANDARD.encode(value.bytes()?).into()),
-            FieldType::Message(name) => return Ok(Decoded::Message(name, value.bytes()?)),
+            FieldType::Message(id) => return Ok(Decoded::Message(id, value.bytes()?)),
             FieldType::Time | FieldType::MicroTime if value.bytes()?.is_empty() => Scalar::Null,
             FieldType::Strings => return Ok(Decoded::Strings(value.bytes()?)),
-            FieldType::Time => Scalar::String(time(&wrapper()?, SecondsFormat::Secs)?.into()),
-            FieldType::MicroTime => Scalar::String(time(&wrapper()?, SecondsFormat::Micros)?.into()),
-            FieldType::Quantity => Scalar::String(text(wrapper()?.last(1).unwrap_or(WireValue::Bytes(b"0")))?),
-            FieldType::IntOrString => match wrapper()? {
+            FieldType::Time => Scalar::String(time(wrapper.read(value.bytes()?)?, SecondsFormat::Secs)?.into()),
+            FieldType::MicroTime => Scalar::String(time(wrapper.read(value.bytes()?)?, SecondsFormat::Micros)?.into()),
+            FieldType::Quantity => Scalar::String(text(
+                wrapper.read(value.bytes()?)?.last(1).unwrap_or(WireValue::Bytes(b"0")),
+            )?),
+            FieldType::IntOrString => match wrapper.read(value.bytes()?)? {
                 number if number.integer(1)? == 0 => Scalar::Number((number.integer(2)? as i32).into()),
                 string => Scalar::String(string.text(3)?),
             },
             FieldType::Raw if self.skips_raw => Scalar::Null,
-            FieldType::Raw => match wrapper()?.bytes(1)? {
+            FieldType::Raw => match wrapper.read(value.bytes()?)?.bytes(1)? {
                 [] | b"null" => Scalar::Null,
                 // JSON starts with ASCII, and a CBOR map or tag does not.
                 raw @ [0x80..=0xff, ..] => return Ok(Decoded::Cbor(raw)),

@@ -8,19 +8,25 @@ use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
 
 /// The message of every object's `metadata`.
-pub(super) const OBJECT_META: &str = "meta/v1.ObjectMeta";
+const OBJECT_META: &str = "meta/v1.ObjectMeta";
 
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(include_str!("schema.txt")));
 
 #[derive(Default)]
 pub(crate) struct Schema {
-    /// The name of the message for each API version and kind.
-    kinds: FxHashMap<(&'static str, &'static str), &'static str>,
-    messages: FxHashMap<&'static str, Message>,
+    /// The message of each API version and kind.
+    kinds: FxHashMap<(&'static str, &'static str), MessageId>,
+    ids: FxHashMap<&'static str, MessageId>,
+    messages: Vec<Message>,
 }
+
+/// A position in `Schema::messages`, which saves a lookup by name for each message that is decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MessageId(u16);
 
 #[derive(Default)]
 pub(crate) struct Message {
+    pub name: &'static str,
     /// Sorted by name.
     pub fields: Vec<Field>,
     /// The positions in `fields` of those that appear in JSON even if they are absent.
@@ -83,44 +89,60 @@ pub(crate) enum FieldType {
     IntOrString,
     /// `RawExtension` or `FieldsV1`: a message that holds JSON or CBOR.
     Raw,
-    Message(&'static str),
+    Message(MessageId),
 }
 
 impl Schema {
     fn parse(text: &'static str) -> Schema {
-        let (mut schema, mut message) = (Schema::default(), "");
+        let mut schema = Schema::default();
+        let mut message = schema.id(OBJECT_META);
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             match line.split(' ').collect::<Vec<_>>()[..] {
-                ["kind", api_version, kind, name] => drop(schema.kinds.insert((api_version, kind), name)),
-                ["message", name] => message = name,
+                ["kind", api_version, kind, name] => {
+                    let id = schema.id(name);
+                    schema.kinds.insert((api_version, kind), id);
+                }
+                ["message", name] => message = schema.id(name),
                 [number, name, shape, element, ref options @ ..] => {
-                    schema.messages.entry(message).or_default().fields.push(Field {
+                    let element = FieldType::parse(element).unwrap_or_else(|| FieldType::Message(schema.id(element)));
+                    schema.messages[usize::from(message.0)].fields.push(Field {
                         number: number.parse().expect("a field number in schema.txt"),
                         name,
                         shape: Shape::parse(shape),
-                        element: FieldType::parse(element),
+                        element,
                         omits_zero: options == ["omit"],
                     });
                 }
                 _ => unreachable!("invalid line in schema.txt: {line}"),
             }
         }
-        schema.messages.values_mut().for_each(Message::index);
+        schema.messages.iter_mut().for_each(Message::index);
         schema
     }
 
-    pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<&'static str> {
-        let kinds: &FxHashMap<(&str, &str), &'static str> = &self.kinds;
+    /// A field may name a message before its definition.
+    fn id(&mut self, name: &'static str) -> MessageId {
+        *self.ids.entry(name).or_insert_with(|| {
+            let id = u16::try_from(self.messages.len()).expect("schema.txt has fewer messages");
+            self.messages.push(Message {
+                name,
+                ..Message::default()
+            });
+            MessageId(id)
+        })
+    }
+
+    pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<MessageId> {
+        let kinds: &FxHashMap<(&str, &str), MessageId> = &self.kinds;
         kinds.get(&(api_version, kind)).copied()
     }
 
-    pub(super) fn message(&self, name: &str) -> &Message {
-        static EMPTY: Message = Message {
-            fields: Vec::new(),
-            always_shown: 0,
-            positions: Vec::new(),
-        };
-        self.messages.get(name).unwrap_or(&EMPTY)
+    pub(super) fn object_meta(&self) -> MessageId {
+        self.ids[OBJECT_META]
+    }
+
+    pub(super) fn message(&self, id: MessageId) -> &Message {
+        &self.messages[usize::from(id.0)]
     }
 }
 
@@ -138,8 +160,9 @@ impl Shape {
 }
 
 impl FieldType {
-    fn parse(word: &'static str) -> FieldType {
-        match word {
+    /// `None` for the name of a message.
+    fn parse(word: &str) -> Option<FieldType> {
+        Some(match word {
             "bool" => FieldType::Bool,
             "int32" => FieldType::Int32,
             "int64" => FieldType::Int64,
@@ -151,8 +174,8 @@ impl FieldType {
             "quantity" => FieldType::Quantity,
             "intorstring" => FieldType::IntOrString,
             "raw" => FieldType::Raw,
-            message => FieldType::Message(message),
-        }
+            _ => return None,
+        })
     }
 
     pub(super) fn is_varint(self) -> bool {

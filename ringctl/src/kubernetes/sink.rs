@@ -30,6 +30,12 @@ pub(super) trait Sink {
     fn name(&mut self, name: &str);
 
     fn end(&mut self);
+
+    /// Most values in an object's managed fields are empty maps.
+    fn empty_map(&mut self) {
+        self.begin(Collection::Map);
+        self.end();
+    }
 }
 
 pub(super) fn send_value(value: &Value, sink: &mut impl Sink) {
@@ -62,7 +68,11 @@ pub(super) fn send_json(bytes: &[u8], sink: &mut impl Sink) -> serde_json::Resul
 }
 
 struct JsonValue<'s, S>(&'s mut S);
-struct JsonName<'s, S>(&'s mut S);
+/// The first name begins its map.
+struct JsonName<'s, S> {
+    sink: &'s mut S,
+    is_first: bool,
+}
 
 impl<'de, S: Sink> DeserializeSeed<'de> for JsonValue<'_, S> {
     type Value = ();
@@ -118,11 +128,17 @@ impl<'de, S: Sink> Visitor<'de> for JsonValue<'_, S> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        self.0.begin(Collection::Map);
-        while entries.next_key_seed(JsonName(self.0))?.is_some() {
-            entries.next_value_seed(JsonValue(self.0))?;
+        let sink = self.0;
+        let mut is_first = true;
+        while entries.next_key_seed(JsonName { sink, is_first })?.is_some() {
+            entries.next_value_seed(JsonValue(sink))?;
+            is_first = false;
         }
-        self.0.end();
+        if is_first {
+            sink.empty_map();
+        } else {
+            sink.end();
+        }
         Ok(())
     }
 }
@@ -143,7 +159,10 @@ impl<S: Sink> Visitor<'_> for JsonName<'_, S> {
     }
 
     fn visit_str<E>(self, name: &str) -> Result<(), E> {
-        self.0.name(name);
+        if self.is_first {
+            self.sink.begin(Collection::Map);
+        }
+        self.sink.name(name);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::limits::{DecodeError, VALUE_BYTES_MAX};
 use super::protobuf::Decoder;
-use super::schema::{OBJECT_META, SCHEMA};
+use super::schema::SCHEMA;
 use super::sink::{Collection, Scalar, Sink, TreeBuilder, send_json, send_value};
 use super::wire::WireMessage;
 use super::{cbor, compression, served, yaml};
@@ -111,7 +111,7 @@ impl Envelope<'_> {
         decoder.skips_raw = true;
         // By convention, every object has its metadata in field 1.
         if WireMessage::parse(self.raw)
-            .and_then(|fields| decoder.entries(OBJECT_META, fields.bytes(1)?))
+            .and_then(|fields| decoder.entries(SCHEMA.object_meta(), fields.bytes(1)?))
             .is_ok()
         {
             tree.end();

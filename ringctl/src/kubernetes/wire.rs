@@ -9,18 +9,26 @@ use std::borrow::Cow;
 const TYPICAL_FIELDS: usize = 16;
 
 /// The numbers and values of a message's fields, in their stored order.
+#[derive(Default)]
 pub(crate) struct WireMessage<'a>(pub SmallVec<(u64, WireValue<'a>), TYPICAL_FIELDS>);
 
 impl<'a> WireMessage<'a> {
     pub(super) fn parse(message: &'a [u8]) -> Result<WireMessage<'a>, DecodeError> {
-        let mut fields = SmallVec::new();
+        let mut parsed = WireMessage::default();
+        parsed.read(message)?;
+        Ok(parsed)
+    }
+
+    /// Replaces the fields. For a small message, this is much cheaper than the move of a new `WireMessage`.
+    pub(super) fn read(&mut self, message: &'a [u8]) -> Result<&WireMessage<'a>, DecodeError> {
+        self.0.clear();
         for field in Fields::of(message) {
-            if fields.len() == FIELDS_MAX {
+            if self.0.len() == FIELDS_MAX {
                 return Err(DecodeError::TooManyFields);
             }
-            fields.push(field?);
+            self.0.push(field?);
         }
-        Ok(WireMessage(fields))
+        Ok(self)
     }
 
     pub(super) fn all(&self, number: u32) -> impl DoubleEndedIterator<Item = WireValue<'a>> {

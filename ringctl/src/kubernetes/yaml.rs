@@ -34,14 +34,24 @@ struct Open {
     is_explicit: bool,
     /// Where its entries begin in `Writer::entries`.
     first_entry: usize,
+    /// Where their names begin in `Writer::quoted_names`.
+    first_name: usize,
 }
 
 /// An entry of a map that has begun.
 struct Entry {
-    /// Its part of `Writer::names`.
+    /// Its part of `Writer::quoted_names` if it is quoted, and otherwise of the text.
     name: Range<usize>,
+    is_quoted: bool,
     /// Where its text begins, after any indentation or comma.
     start: usize,
+}
+
+impl Entry {
+    #[inline]
+    fn name<'a>(&self, text: &'a str, quoted_names: &'a str) -> &'a [u8] {
+        &(if self.is_quoted { quoted_names } else { text }).as_bytes()[self.name.clone()]
+    }
 }
 
 pub(super) struct Writer<'a> {
@@ -51,7 +61,7 @@ pub(super) struct Writer<'a> {
     layout: Layout,
     open: Vec<Open>,
     entries: Vec<Entry>,
-    names: String,
+    quoted_names: String,
     /// The object's `apiVersion` and `kind`, where those are strings.
     pub type_names: [Option<String>; 2],
 }
@@ -80,7 +90,7 @@ impl<'a> Writer<'a> {
             layout,
             open: Vec::with_capacity(16),
             entries: Vec::with_capacity(64),
-            names: String::with_capacity(1024),
+            quoted_names: String::with_capacity(1024),
             type_names: [None, None],
         }
     }
@@ -146,10 +156,13 @@ impl<'a> Writer<'a> {
 
     /// Notes a value of the object itself.
     fn note_type(&mut self, value: Option<&str>) {
-        let name = self.entries.last().map(|entry| &self.names[entry.name.clone()]);
+        let name = self
+            .entries
+            .last()
+            .map(|entry| entry.name(self.text, &self.quoted_names));
         if let Some(at) = ["apiVersion", "kind"]
             .into_iter()
-            .position(|wanted| Some(wanted) == name)
+            .position(|wanted| Some(wanted.as_bytes()) == name)
         {
             self.type_names[at] = value.map(str::to_string);
         }
@@ -165,7 +178,8 @@ impl<'a> Writer<'a> {
         };
         let entries = &self.entries[map.first_entry..];
         let ends = (entries[1..].iter().map(|next| next.start - separator.len())).chain([self.text.len()]);
-        let part = |(entry, end): (&Entry, usize)| (&self.names[entry.name.clone()], &self.text[entry.start..end]);
+        let part =
+            |(entry, end): (&Entry, usize)| (entry.name(self.text, &self.quoted_names), &self.text[entry.start..end]);
         let mut parts = Vec::from_iter(entries.iter().zip(ends).map(part));
         parts.reverse();
         parts.sort_by_key(|(name, _)| *name);
@@ -234,6 +248,7 @@ impl Sink for Writer<'_> {
             is_sorted: true,
             is_explicit: false,
             first_entry: self.entries.len(),
+            first_name: self.quoted_names.len(),
         });
     }
 
@@ -242,20 +257,30 @@ impl Sink for Writer<'_> {
         self.separate();
         let Some(map) = self.open.last_mut() else { return };
         if let Some(previous) = self.entries[map.first_entry..].last() {
-            let previous = &self.names.as_bytes()[previous.name.clone()];
+            let previous = previous.name(self.text, &self.quoted_names);
             // Names are short and differ early, so a loop is faster than a call of memcmp.
             map.is_sorted &= previous.iter().copied().lt(name.bytes());
         }
         let start = self.text.len();
+        let scalar = Text::of(name);
+        // A long name moves when it gets its `? `.
+        let is_quoted = map.is_flow || !scalar.is_plain() || name.len() > IMPLICIT_KEY_BYTES_MAX;
+        let name_start = if is_quoted { self.quoted_names.len() } else { start };
         self.entries.push(Entry {
-            name: self.names.len()..self.names.len() + name.len(),
+            name: name_start..name_start + name.len(),
+            is_quoted,
             start,
         });
-        self.names.push_str(name);
+        if !is_quoted {
+            map.is_explicit = false;
+            self.text.push_str(name);
+            return self.text.push_str(": ");
+        }
+        self.quoted_names.push_str(name);
         if map.is_flow {
-            Text::of(name).write_quoted(self.text);
+            scalar.write_quoted(self.text);
         } else {
-            Text::of(name).write(self.text);
+            scalar.write(self.text);
         }
         map.is_explicit = self.text.len() - start > IMPLICIT_KEY_BYTES_MAX;
         let map = *map;
@@ -275,10 +300,8 @@ impl Sink for Writer<'_> {
         if !open.is_sorted && !self.is_too_large() {
             self.sort(open);
         }
-        if let Some(first) = self.entries.get(open.first_entry) {
-            self.names.truncate(first.name.start);
-            self.entries.truncate(open.first_entry);
-        }
+        self.quoted_names.truncate(open.first_name);
+        self.entries.truncate(open.first_entry);
         let is_map = open.collection == Collection::Map;
         if open.is_flow {
             self.text.push(if is_map { '}' } else { ']' });
@@ -287,6 +310,16 @@ impl Sink for Writer<'_> {
         } else {
             return;
         }
+        self.end_value();
+    }
+
+    #[inline]
+    fn empty_map(&mut self) {
+        self.begin_value();
+        if self.open.len() == 1 {
+            self.note_type(None);
+        }
+        self.text.push_str("{}");
         self.end_value();
     }
 }

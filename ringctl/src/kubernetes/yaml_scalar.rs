@@ -99,7 +99,7 @@ impl<'a> Text<'a> {
     }
 
     #[inline]
-    fn is_plain(&self) -> bool {
+    pub(super) fn is_plain(&self) -> bool {
         let string = self.string;
         let is_reserved = || RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(string));
         self.kinds & NOT_PLAIN == 0
