@@ -100,7 +100,15 @@ impl CheckpointScheduler {
             && !self.has_removed(state)
             && state.compaction_target().is_none();
         let erasure = &mut self.defragmentations.erasure;
-        if is_possible && erasure.begin_if_due(compact_revision, self.store.size_in_use(), voter_rank(node), now) {
+        if is_possible
+            && erasure.begin_if_due(
+                compact_revision,
+                self.store.size_in_use(),
+                voter_rank(node),
+                facts.is_busy,
+                now,
+            )
+        {
             self.defragmentations.compact_revision = compact_revision;
             self.defragmentations.stage = Stage::Stepping;
             self.recent_commits.release();

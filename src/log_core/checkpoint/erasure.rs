@@ -2,7 +2,8 @@
 //!
 //! A dictionary consists of sample values, and lives for as long as any record uses it. Only a defragmentation replaces
 //! it, and that rewrites the whole store. So one follows each compaction as far as a budget of bytes per second allows:
-//! at once in a small store, and within hours in a large one.
+//! at once in a small store, and within hours in a large one. It would delay the writes of a busy member, so it lets a
+//! burst of writes pass first.
 
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ const CREDIT: Duration = Duration::from_secs(10 * 60);
 /// The highest charge, which bounds how long a large store keeps a compacted value.
 const CHARGE_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
+/// How long a defragmentation that is due waits for a member to be less busy.
+const BUSY_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
+
 /// What has been erased, and the budget that is left.
 #[derive(Default)]
 pub(super) struct ErasureSchedule {
@@ -25,6 +29,8 @@ pub(super) struct ErasureSchedule {
     postponed: Option<(i64, Duration)>,
     /// The time until which the budget is spent.
     spent_until: Duration,
+    /// Since when a defragmentation has been due on a busy member.
+    due_since: Option<Duration>,
 }
 
 impl ErasureSchedule {
@@ -38,7 +44,14 @@ impl ErasureSchedule {
 
     /// Charges a defragmentation of `store_bytes` and returns true, if one is due. A voter's `rank` shortens its
     /// pauses, so that the members of a cluster do not defragment together.
-    pub(super) fn begin_if_due(&mut self, compact_revision: i64, store_bytes: u64, rank: u32, now: Duration) -> bool {
+    pub(super) fn begin_if_due(
+        &mut self,
+        compact_revision: i64,
+        store_bytes: u64,
+        rank: u32,
+        is_busy: bool,
+        now: Duration,
+    ) -> bool {
         let is_postponed =
             (self.postponed).is_some_and(|(revision, until)| revision == compact_revision && now < until);
         if compact_revision <= self.erased_through || is_postponed {
@@ -46,9 +59,10 @@ impl ErasureSchedule {
         }
         let charge = Duration::from_secs(store_bytes.max(CHARGED_BYTES_MIN) / BYTES_PER_SECOND).min(CHARGE_MAX);
         let spent_until = self.spent_until + charge - charge * rank.min(8) / 16;
-        if spent_until > now + CREDIT {
+        if spent_until > now + CREDIT || is_busy && now < *self.due_since.get_or_insert(now) + BUSY_DELAY_MAX {
             return false;
         }
+        self.due_since = None;
         self.spent_until = spent_until.max(now);
         true
     }
@@ -74,7 +88,7 @@ mod tests {
         let runs = |second: &u64| {
             let revision = 1 + (second / interval) as i64;
             let now = Duration::from_secs(*second);
-            let is_due = schedule.begin_if_due(revision, store_bytes, rank, now);
+            let is_due = schedule.begin_if_due(revision, store_bytes, rank, false, now);
             if is_due {
                 schedule.finished(revision, true, now);
             }
@@ -89,6 +103,17 @@ mod tests {
         assert_eq!(defragmentations(100 << 20, 0, 300)[..3], [1000, 2600, 4200]);
         assert_eq!(defragmentations(8 << 30, 0, 300), [21_000, 42_600, 64_200, 85_800]);
         assert_eq!(defragmentations(8 << 30, 2, 300)[0], 18_300);
+    }
+
+    #[test]
+    fn busy_member_is_erased_when_its_burst_ends_or_after_five_minutes() {
+        for (busy_until, expected) in [(40, 40), (9999, 310)] {
+            let mut schedule = ErasureSchedule::default();
+            schedule.start(1, Duration::ZERO);
+            let begins =
+                |second: &u64| schedule.begin_if_due(2, 1 << 20, 0, *second < busy_until, Duration::from_secs(*second));
+            assert_eq!((10..9999).find(begins), Some(expected));
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(crate) struct CheckpointFacts {
     pub pressure: StorageSpaceShortage,
     /// Whether no entry is partly applied.
     pub is_apply_idle: bool,
+    /// Whether the writes take at least half of what a member is expected to do.
+    pub is_busy: bool,
     /// Whether startup is still replaying the WAL.
     pub is_replaying: bool,
     /// Whether checkpoints are to run even without changes, to replace the older meta page.

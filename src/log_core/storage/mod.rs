@@ -197,6 +197,7 @@ impl Storage {
         let facts = CheckpointFacts {
             pressure,
             is_apply_idle: self.applier.is_idle(),
+            is_busy: background.load_percent() >= 50,
             is_replaying: cx.is_replaying,
             is_commit_needed,
             is_wal_waiting: cx.replica.wal().no_space(),
