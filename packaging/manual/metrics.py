@@ -37,7 +37,7 @@ Members also export these, with etcd's types and [a few differences](compatibili
 
 FAMILY = re.compile(r"^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:\w.*\n)+)", re.MULTILINE)
 # A family with one of these labels always has a series for each value, so the values can be listed.
-ENUMERATED_LABELS = {"action", "cause", "file", "name", "reason", "role"}
+ENUMERATED_LABELS = {"action", "cause", "file", "name", "part", "reason", "role"}
 
 
 @dataclass

@@ -11,7 +11,7 @@ use ringd_disk::file_system::FileSystem;
 use ringd_log_core::boot::directory::snap_directory;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::serve;
-use ringd_tls::TlsContext;
+use ringd_tls::{ConnectedClient, TlsContext};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::os::unix::fs::MetadataExt;
@@ -57,7 +57,7 @@ impl MemberFiles {
     pub(super) async fn inspect<T: Send + 'static>(
         self: Arc<Self>,
         timeout: Duration,
-        look: fn(&Self) -> T,
+        look: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
         if Arc::strong_count(&self.inspections) > FILE_INSPECTIONS_MAX {
             return None;
@@ -68,6 +68,18 @@ impl MemberFiles {
             look(&self)
         });
         serve::timeout(timeout, job).await
+    }
+
+    /// The clients that are connected with a certificate, as the present CAs and CRL judge them.
+    pub(super) async fn connected_clients(
+        self: Arc<Self>,
+        timeout: Duration,
+        tls: Arc<TlsContext>,
+    ) -> Option<Vec<ConnectedClient>> {
+        if !tls.verifies_clients() {
+            return Some(Vec::new());
+        }
+        self.inspect(timeout, move |_| tls.connected_clients()).await
     }
 
     pub(super) fn volumes(&self) -> Vec<VolumeUsage> {

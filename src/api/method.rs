@@ -57,6 +57,7 @@ macro_rules! methods {
             Usage = "ringdpb.Diagnostics" "Usage" root direct diagnostics::usage;
             Load = "ringdpb.Diagnostics" "Load" root unary diagnostics::load;
             Settings = "ringdpb.Diagnostics" "Settings" root unary diagnostics::settings;
+            Clients = "ringdpb.Diagnostics" "Clients" root unary diagnostics::clients;
             Lock = "v3lockpb.Lock" "Lock" keys unary lock::lock;
             Unlock = "v3lockpb.Lock" "Unlock" keys unary lock::unlock;
             Campaign = "v3electionpb.Election" "Campaign" keys unary election::campaign;
@@ -191,7 +192,7 @@ impl Method {
             LeaseTimeToLive | LeaseLeases | Alarm | Defragment | MoveLeader | Downgrade => Operation::Administer,
             MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote => Operation::Administer,
             AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList => Operation::Administer,
-            Usage | Load | Settings | QuotaSet | QuotaDelete | QuotaList => Operation::Administer,
+            Usage | Load | Settings | Clients | QuotaSet | QuotaDelete | QuotaList => Operation::Administer,
             StandbyStatus | StandbyChange | StandbyAppend | AccountsExport => Operation::Administer,
             MetadataChanges | MetadataExport => Operation::Administer,
         }

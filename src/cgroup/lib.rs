@@ -10,21 +10,56 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The CPU quota in CPU seconds per second, if there is one.
 pub fn cpu_quota() -> Option<f64> {
-    lowest_quota(Path::new(ROOT), &groups_of_this_process())
+    lowest_quota(Path::new(ROOT), &groups_of_this_process()).map(|(quota, _)| quota)
 }
 
-fn lowest_quota(root: &Path, groups: &str) -> Option<f64> {
-    let quota = |group: &PathBuf| quota_of_version_2(group).or_else(|| quota_of_version_1(group));
-    directories(root, groups, "cpu")
-        .iter()
-        .filter_map(quota)
-        .reduce(f64::min)
+/// The lowest quota, and the cgroup that has it.
+fn lowest_quota(root: &Path, groups: &str) -> Option<(f64, PathBuf)> {
+    let quota = |group: PathBuf| {
+        Some((
+            quota_of_version_2(&group).or_else(|| quota_of_version_1(&group))?,
+            group,
+        ))
+    };
+    let quotas = directories(root, groups, "cpu").into_iter().filter_map(quota);
+    quotas.min_by(|one, other| one.0.total_cmp(&other.0))
+}
+
+/// The statistics of the cgroup that has the CPU quota.
+#[derive(Debug)]
+pub struct CpuThrottlingFile(File);
+
+impl CpuThrottlingFile {
+    /// `None` without a quota.
+    pub fn of_this_process() -> Option<CpuThrottlingFile> {
+        CpuThrottlingFile::open(Path::new(ROOT), &groups_of_this_process())
+    }
+
+    fn open(root: &Path, groups: &str) -> Option<CpuThrottlingFile> {
+        let (_, group) = lowest_quota(root, groups)?;
+        // Linux 6.6 has the first, which is cheaper because it sums no other statistics.
+        let file = File::open(group.join("cpu.stat.local")).or_else(|_| File::open(group.join("cpu.stat")));
+        file.ok().map(CpuThrottlingFile)
+    }
+
+    /// How long the quota has held the cgroup back, summed over the CPUs.
+    pub fn read(&self) -> Option<Duration> {
+        let mut buffer = [0; 1024];
+        let length = self.0.read_at(&mut buffer, 0).ok()?;
+        let mut lines = str::from_utf8(&buffer[..length]).ok()?.lines();
+        lines.find_map(|line| match line.split_once(' ')? {
+            ("throttled_usec", time) => time.parse().ok().map(Duration::from_micros),
+            ("throttled_time", time) => time.parse().ok().map(Duration::from_nanos),
+            _ => None,
+        })
+    }
 }
 
 /// The files of the memory limits. They stay open, so that a lack of descriptors does not look like a lifted limit.
@@ -138,13 +173,21 @@ mod tests {
         fs::write(group.join("cpu.max"), "max 100000\n").unwrap();
         assert_eq!(lowest_quota(root.path(), "0::/a/b\n"), None);
         fs::write(root.path().join("a/cpu.max"), "150000 100000\n").unwrap();
-        assert_eq!(lowest_quota(root.path(), "0::/a/b\n"), Some(1.5));
+        assert_eq!(
+            lowest_quota(root.path(), "0::/a/b\n"),
+            Some((1.5, root.path().join("a")))
+        );
+        let throttled = |groups| CpuThrottlingFile::open(root.path(), groups)?.read();
+        fs::write(root.path().join("a/cpu.stat"), "nr_throttled 3\nthrottled_usec 7000\n").unwrap();
+        assert_eq!(throttled("0::/a/b\n"), Some(Duration::from_millis(7)));
         let group = root.path().join("cpu/docker/x");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("cpu.cfs_quota_us"), "50000\n").unwrap();
         fs::write(group.join("cpu.cfs_period_us"), "100000\n").unwrap();
         let groups = "4:memory:/x\n3:cpu,cpuacct:/docker/x\n";
-        assert_eq!(lowest_quota(root.path(), groups), Some(0.5));
+        fs::write(group.join("cpu.stat.local"), "throttled_time 9000000\n").unwrap();
+        assert_eq!(throttled(groups), Some(Duration::from_millis(9)));
+        assert_eq!(lowest_quota(root.path(), groups), Some((0.5, group)));
     }
 
     #[test]

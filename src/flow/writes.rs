@@ -107,6 +107,8 @@ pub struct WriteScheduler<T> {
     in_flight: FxHashMap<WriteId, AdmittedWrite>,
     in_flight_cost: u64,
     in_flight_stored_bytes: usize,
+    /// The number of admitted writes that have ended.
+    ended: u64,
     /// When the log last completed a write, or had none.
     progressed_at: Duration,
     window: WriteWindow,
@@ -127,6 +129,7 @@ impl<T> Default for WriteScheduler<T> {
             in_flight: FxHashMap::default(),
             in_flight_cost: 0,
             in_flight_stored_bytes: 0,
+            ended: 0,
             progressed_at: Duration::ZERO,
             window: WriteWindow::default(),
             throttle: WriteThrottle::default(),
@@ -260,6 +263,7 @@ impl<T> WriteScheduler<T> {
     /// Records the end of a request, and returns its wait if it is a write that was admitted here.
     pub fn completed(&mut self, id: WriteId, is_applied: bool) -> Option<Wait> {
         let write = self.in_flight.remove(&id)?;
+        self.ended += 1;
         self.in_flight_cost -= write.cost;
         self.in_flight_stored_bytes -= write.stored_bytes;
         self.window.in_flight -= u64::from(write.holds_window) * write.cost;
@@ -330,6 +334,11 @@ impl<T> WriteScheduler<T> {
     /// The number of writes that wait, and their memory.
     pub fn queued(&self) -> (usize, u64) {
         (self.queue.len(), self.queued_bytes)
+    }
+
+    /// The number of admitted writes that are in flight, and of those that have ended.
+    pub fn admitted(&self) -> (usize, u64) {
+        (self.in_flight.len(), self.ended)
     }
 
     /// The bytes that the admitted writes are expected to store.

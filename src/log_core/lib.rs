@@ -44,6 +44,7 @@ mod requests;
 pub mod snapshots;
 mod space;
 mod storage;
+pub mod write_time;
 
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::AutopilotAction;

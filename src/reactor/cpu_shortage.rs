@@ -1,6 +1,7 @@
 //! Tells whether the calling thread is short of CPU time: it waits for a CPU, or its process nears a cgroup's quota.
 
 use super::activity::ThreadCpuClock;
+use ringd_cgroup::CpuThrottlingFile;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -36,15 +37,34 @@ pub struct CpuShortageMeter {
     /// In CPU seconds per second.
     quota: Option<f64>,
     previous: Sample,
+    throttling: Option<CpuThrottlingFile>,
+    /// The thread's wait and the cgroup's throttled time at the last `take_wait`.
+    taken: [Duration; 2],
 }
 
 impl CpuShortageMeter {
     pub fn of_this_thread() -> CpuShortageMeter {
-        CpuShortageMeter {
+        let mut meter = CpuShortageMeter {
             statistics: File::open("/proc/thread-self/schedstat").ok(),
             quota: ringd_cgroup::cpu_quota(),
             previous: Sample::default(),
-        }
+            throttling: CpuThrottlingFile::of_this_process(),
+            taken: Default::default(),
+        };
+        meter.take_wait();
+        meter
+    }
+
+    /// How long the thread has waited for a CPU since the previous call, or else its cgroup, if that is longer. The
+    /// thread may be asleep while a quota holds back the kernel's worker that it waits for.
+    pub fn take_wait(&mut self) -> Duration {
+        let throttled = self.throttling.as_ref().and_then(CpuThrottlingFile::read);
+        let totals = [self.waited(), throttled];
+        let increase = |(total, taken): (Option<Duration>, &mut Duration)| {
+            Some(total?.saturating_sub(std::mem::replace(taken, total?)))
+        };
+        let increases = totals.into_iter().zip(&mut self.taken).filter_map(increase);
+        increases.max().unwrap_or_default()
     }
 
     /// Whether CPU time was short since the previous call.

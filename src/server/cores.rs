@@ -503,7 +503,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
             local,
             assembly: server.assembly.as_ref().map(|assembly| assembly.status.clone()),
         },
-        metrics: metrics_sources(config, server.roles.serve.len()),
+        metrics: metrics_sources(server),
         diagnostics: DiagnosticsSettings {
             slow_request_threshold: config.api.expected_duration,
             slow_unary_threshold: config.diagnostics.slow_unary_threshold,
@@ -548,7 +548,9 @@ fn http_settings(config: &Config) -> HttpSettings {
     }
 }
 
-fn metrics_sources(config: &Config, cores: usize) -> MetricsSources {
+fn metrics_sources(server: &Server<'_>) -> MetricsSources {
+    let config = server.config;
+    let cores = server.roles.serve.len();
     let prefixes = &config.diagnostics.metrics_prefixes;
     MetricsSources {
         registry: Arc::new(ringd_api::registry(cores, config.api.extensive_metrics)),
@@ -557,6 +559,8 @@ fn metrics_sources(config: &Config, cores: usize) -> MetricsSources {
         audit: None,
         activities: Arc::default(),
         transport: Arc::default(),
+        client_tls: server.security.clients.clone(),
+        peer_tls: server.security.peers.clone(),
     }
 }
 

@@ -9,6 +9,7 @@
 //! * `verifier` decides on a certificate. It builds a `chain` to a trusted CA, and checks `constraints`, `policies` and
 //!   `hosts`. `certificate`, `extensions`, `names` and `der` parse what it needs.
 //! * `sni`, `resumption` and `p521` close gaps between rustls and Go, and `rejection` logs failed handshakes.
+//! * `clients` remembers who was refused, and who is connected with which certificate.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
@@ -16,6 +17,7 @@
 
 mod certificate;
 mod chain;
+mod clients;
 mod constraints;
 mod der;
 mod extensions;
@@ -37,10 +39,11 @@ mod validity;
 mod verifier;
 
 pub use certificate::{common_name, serial_numbers};
+pub use clients::{ConnectedClient, ConnectedClientGuard, RefusedClient};
 pub use files::{LoadedTlsFile, TlsError};
 pub use hosts::CertificateHostsToResolve;
 pub use material::RevokedSerialNumbers;
-pub use rejection::handshake_error;
+pub use rejection::{RefusalReason, handshake_error};
 pub use reload::ReloadableFileValue;
 pub use security::{Acceptor, TlsContext};
 pub use sni::HANDSHAKE_RECORD;

@@ -12,3 +12,8 @@ pub(crate) const CHAIN_SIGNATURES_MAX: usize = 100;
 pub(crate) const SESSIONS_MAX: usize = 256;
 /// Log lines about rejected connections per `REJECTIONS_WINDOW`, counted separately for clients and peers.
 pub(crate) const REJECTIONS_LOGGED_MAX: usize = 32;
+/// The pairs of a host and a reason whose refused handshakes are remembered.
+pub(crate) const REFUSED_CLIENTS_MAX: usize = 64;
+/// The certificate chains of connected clients that are remembered. A typical chain has 1 KB, and counts once for each
+/// host.
+pub(crate) const CONNECTED_CHAIN_BYTES_MAX: usize = 8 << 20;

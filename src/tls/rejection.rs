@@ -48,21 +48,101 @@ pub(super) fn certificate_error(rejection: VerifyError) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(rejection)))
 }
 
+/// Why a handshake was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalReason {
+    NoCertificate,
+    UnknownCa,
+    /// A certificate has expired, or is not valid yet.
+    Expired,
+    Revoked,
+    /// The certificate is malformed, or has the wrong usages or names.
+    BadCertificate,
+    /// The client has not accepted this member's certificate.
+    DistrustsMember,
+    /// There is no common version, cipher suite or protocol.
+    Incompatible,
+    /// The client speaks no TLS, or is too slow.
+    Other,
+}
+
+impl RefusalReason {
+    pub const ALL: [RefusalReason; 8] = [
+        Self::NoCertificate,
+        Self::UnknownCa,
+        Self::Expired,
+        Self::Revoked,
+        Self::BadCertificate,
+        Self::DistrustsMember,
+        Self::Incompatible,
+        Self::Other,
+    ];
+
+    /// The reason's name in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoCertificate => "no-certificate",
+            Self::UnknownCa => "unknown-ca",
+            Self::Expired => "expired",
+            Self::Revoked => "revoked",
+            Self::BadCertificate => "bad-certificate",
+            Self::DistrustsMember => "distrusts-member",
+            Self::Incompatible => "incompatible",
+            Self::Other => "other",
+        }
+    }
+
+    /// `None` if the client has withdrawn, like a TCP probe, a cancelled dial or the doctor.
+    pub(super) fn of(error: &io::Error) -> Option<RefusalReason> {
+        use AlertDescription as Alert;
+        use CertificateError::{BadSignature, ExpiredContext, NotValidYetContext, Revoked, UnknownIssuer};
+        use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        let Some(HandshakeError(error)) = error.get_ref().and_then(|error| error.downcast_ref()) else {
+            return (!matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)).then_some(Self::Other);
+        };
+        Some(match error {
+            Error::NoCertificatesPresented => Self::NoCertificate,
+            // A rotated CA often keeps its name, and then only the signature differs.
+            Error::InvalidCertificate(UnknownIssuer | BadSignature) => Self::UnknownCa,
+            Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => Self::Expired,
+            Error::InvalidCertificate(Revoked) => Self::Revoked,
+            Error::InvalidCertificate(_) => Self::BadCertificate,
+            Error::AlertReceived(Alert::AccessDenied | Alert::CloseNotify | Alert::UserCanceled) => return None,
+            Error::AlertReceived(
+                Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::DecryptError
+                | Alert::UnknownCA
+                | Alert::UnsupportedCertificate,
+            ) => Self::DistrustsMember,
+            Error::PeerIncompatible(_) | Error::NoApplicationProtocol => Self::Incompatible,
+            _ => Self::Other,
+        })
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", describe(.0))]
+struct HandshakeError(Error);
+
 /// The reason for a failed TLS handshake. The text is the same at each attempt, so that logs can skip repetitions.
 pub fn handshake_error(error: &Error) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, HandshakeError(error.clone()))
+}
+
+fn describe(error: &Error) -> String {
     let date = |time: &UnixTime| {
         let date = ASN1Time::from_timestamp(time.as_secs().cast_signed());
         date.map_or_else(|_| time.as_secs().to_string(), |date| date.to_string())
     };
     if let Error::AlertReceived(AlertDescription::BadCertificate | AlertDescription::CertificateUnknown) = error {
         // rustls sends the second alert where Go sends the first, whose text operators search for.
-        return io::Error::new(
-            ErrorKind::InvalidData,
-            format!("remote error: tls: bad certificate ({error})"),
-        );
+        return format!("remote error: tls: bad certificate ({error})");
     }
     let Error::InvalidCertificate(reason) = error else {
-        return io::Error::new(ErrorKind::InvalidData, error.to_string());
+        return error.to_string();
     };
     let reason = match reason {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_string(),
@@ -86,10 +166,7 @@ pub fn handshake_error(error: &Error) -> io::Error {
         CertificateError::Other(other) => other.to_string(),
         other => other.to_string(),
     };
-    io::Error::new(
-        ErrorKind::InvalidData,
-        format!("failed to verify certificate: {reason}"),
-    )
+    format!("failed to verify certificate: {reason}")
 }
 
 /// Logs each rejection reason once per remote address and time window.
@@ -106,11 +183,10 @@ struct LogRateLimitWindow {
 
 impl HandshakeRejectionLog {
     pub(super) fn log(&self, endpoint: &str, address: Option<SocketAddr>, error: &io::Error) {
-        use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         let remote = address.map(|address| address.to_string());
         let reason = error.to_string();
         // TCP probes and cancelled dials are normal, so they are logged only at debug level.
-        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
+        if RefusalReason::of(error).is_none() {
             return tracing::debug!(
                 "remote-addr" = remote,
                 error = reason,

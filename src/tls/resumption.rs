@@ -25,9 +25,13 @@ impl EarliestCertificateExpiry {
         self.0.fetch_min(not_after, SeqCst);
     }
 
+    pub(super) fn get(&self) -> i64 {
+        self.0.load(SeqCst)
+    }
+
     /// Whether a verified chain has expired. As in Go, a chain counts as expired from the start of its last second.
     pub(super) fn has_passed(&self) -> bool {
-        UnixTime::now().as_secs().cast_signed() >= self.0.load(SeqCst)
+        UnixTime::now().as_secs().cast_signed() >= self.get()
     }
 }
 

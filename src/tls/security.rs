@@ -1,20 +1,23 @@
 //! The TLS configuration for client or for peer traffic, kept current with its files.
 
 use super::chain::TrustedCas;
+use super::clients::{Clients, ConnectedClient, ConnectedClientGuard, RefusedClient};
 use super::files::{LoadedTlsFile, TlsError};
 use super::material::{self, RevokedSerialNumbers};
-use super::rejection::HandshakeRejectionLog;
+use super::rejection::{HandshakeRejectionLog, RefusalReason, handshake_error};
 use super::reload::ReloadableFileValue;
 use super::resumption::{EarliestCertificateExpiry, ServerSessionStore};
 use super::verifier::CertificateVerifier;
 use super::{generated, protocol, sni};
 use ringd_config::security::{AllowedNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 use std::{fmt, io};
 
 /// The certificates, keys, CAs and revocation lists for client or for peer traffic. Every handshake checks the files
@@ -24,6 +27,7 @@ pub struct TlsContext {
     provider: Arc<CryptoProvider>,
     state: Mutex<TlsMaterial>,
     rejections: HandshakeRejectionLog,
+    clients: Clients,
 }
 
 #[derive(Default)]
@@ -37,6 +41,8 @@ struct TlsMaterial {
     server_configs: Option<Arc<RustlsServerConfigs>>,
     client_config: Option<Arc<ClientConfig>>,
     expiry: Arc<EarliestCertificateExpiry>,
+    /// How often a file has changed.
+    generation: u64,
 }
 
 struct RustlsServerConfigs {
@@ -95,6 +101,7 @@ impl TlsContext {
             provider: protocol::provider(&settings.protocol),
             state: Mutex::new(state),
             rejections: HandshakeRejectionLog::default(),
+            clients: Clients::default(),
         }))
     }
 
@@ -115,6 +122,49 @@ impl TlsContext {
         self.settings.crl.is_some()
     }
 
+    /// Whether those who connect must present a certificate.
+    pub fn verifies_clients(&self) -> bool {
+        self.settings.client_cert_auth || self.settings.trusted_ca.is_some()
+    }
+
+    /// The handshakes that were refused for this reason since startup.
+    pub fn refusal_count(&self, reason: RefusalReason) -> u64 {
+        self.clients.refusal_count(reason)
+    }
+
+    /// The hosts that were refused most recently.
+    pub fn refused_clients(&self) -> Vec<RefusedClient> {
+        self.clients.refused()
+    }
+
+    /// Counts a client as connected with this chain, for as long as the result lives.
+    pub fn add_client(
+        &self,
+        address: Option<SocketAddr>,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> Option<ConnectedClientGuard> {
+        self.clients.connect(address.map(|address| address.ip()), chain)
+    }
+
+    /// Verifies the certificates of the connected clients against the present files.
+    pub fn connected_clients(&self) -> Vec<ConnectedClient> {
+        if !self.verifies_clients() {
+            return Vec::new();
+        }
+        let state = self.state();
+        let generation = state.generation;
+        let authorities = state.authorities();
+        let revoked = state.revoked();
+        drop(state);
+        self.clients.connected(generation, |chain| {
+            let (leaf, intermediates) = chain.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+            let expiry = Arc::new(EarliestCertificateExpiry::default());
+            let verifier = self.verifier(Some(authorities.clone()), revoked.clone(), expiry.clone());
+            let verified = verifier.verify_client_cert(leaf, intermediates, UnixTime::now());
+            verified.map(|_| expiry.get()).map_err(|error| handshake_error(&error))
+        })
+    }
+
     /// Starts a client session with `host`, offering `protocols` through ALPN. The list may be empty.
     pub fn connect(&self, host: &str, protocols: &[&str]) -> Result<ClientConnection, Error> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
@@ -132,7 +182,7 @@ impl TlsContext {
             return Ok(config.clone());
         }
         let authorities = (!self.settings.insecure_skip_verify).then(|| state.authorities());
-        let verifier = self.verifier(&state, authorities);
+        let verifier = self.verifier(authorities, state.revoked(), state.expiry.clone());
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?
             .dangerous()
@@ -161,10 +211,10 @@ impl TlsContext {
         let own = own.ok_or_else(|| Error::General("no server certificate is configured".to_string()))?;
         let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?;
-        let builder = match self.settings.client_cert_auth || self.settings.trusted_ca.is_some() {
+        let builder = match self.verifies_clients() {
             false => builder.with_no_client_auth(),
             true => {
-                let verifier = self.verifier(state, Some(state.authorities()));
+                let verifier = self.verifier(Some(state.authorities()), state.revoked(), state.expiry.clone());
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
@@ -174,13 +224,18 @@ impl TlsContext {
         Ok(config)
     }
 
-    fn verifier(&self, state: &TlsMaterial, authorities: Option<Arc<TrustedCas>>) -> CertificateVerifier {
+    fn verifier(
+        &self,
+        authorities: Option<Arc<TrustedCas>>,
+        revoked: Arc<RevokedSerialNumbers>,
+        expiry: Arc<EarliestCertificateExpiry>,
+    ) -> CertificateVerifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => AllowedNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
-        CertificateVerifier::new(authorities, state.revoked(), allowed, algorithms, state.expiry.clone())
+        CertificateVerifier::new(authorities, revoked, allowed, algorithms, expiry)
     }
 }
 
@@ -191,6 +246,7 @@ impl TlsMaterial {
         is_new |= self.connecting.as_mut().is_some_and(ReloadableFileValue::refresh);
         is_new |= self.authorities.as_mut().is_some_and(ReloadableFileValue::refresh);
         is_new |= self.revocations.as_mut().is_some_and(ReloadableFileValue::refresh);
+        self.generation += u64::from(is_new);
         if is_new || self.expiry.has_passed() {
             (self.server_configs, self.client_config, self.expiry) = (None, None, Arc::default());
         }
@@ -236,8 +292,12 @@ impl Acceptor {
         ServerConnection::new(Arc::new(config))
     }
 
-    /// Logs a failed handshake, at a limited rate.
+    /// Counts a failed handshake, and logs it at a limited rate.
     pub fn log_rejection(&self, address: Option<SocketAddr>, error: &io::Error) {
+        if let Some(reason) = RefusalReason::of(error) {
+            let host = address.map(|address| address.ip());
+            (self.security.clients).refuse(host, reason, error.to_string(), Instant::now());
+        }
         self.security.rejections.log(self.endpoint, address, error);
     }
 }

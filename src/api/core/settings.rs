@@ -19,6 +19,7 @@ use ringd_peers::transport::counters::TransportMetrics;
 use ringd_peers::transport::identity::LocalMemberIdentity;
 use ringd_reactor::activity::ThreadStats;
 use ringd_state_machine::state::version::{ClusterVersionCap, MinorVersion};
+use ringd_tls::TlsContext;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -150,6 +151,9 @@ pub struct MetricsSources {
     pub activities: Arc<OnceLock<ThreadStats>>,
     /// Per-peer transport counters.
     pub transport: Arc<TransportMetrics>,
+    /// These count the refused handshakes.
+    pub client_tls: Arc<TlsContext>,
+    pub peer_tls: Arc<TlsContext>,
 }
 
 /// The inputs of the slow request log, the Diagnostics service and `/debug/restart`.

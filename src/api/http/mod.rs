@@ -32,10 +32,11 @@ use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
 use ringd_state_machine::state::version::storage_version;
 use ringd_state_machine::state_table::{MemberState, Operation};
+use ringd_tls::ConnectedClient;
 use std::time::Duration;
 
-/// How long a scrape waits for the sizes of the volumes, before it omits them.
-const VOLUME_USAGE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a scrape waits for the sizes of the volumes or for the TLS files, before it omits what needs them.
+const FILES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +151,7 @@ struct HttpRequestAwaitingStatus {
     /// Only for `/metrics`.
     quotas: QuotaReport,
     volumes: Vec<VolumeUsage>,
+    clients: Option<Vec<ConnectedClient>>,
 }
 
 /// Whether the request is a gateway call with a stream of request messages.
@@ -224,6 +226,7 @@ pub(super) fn handle(
         role,
         quotas: QuotaReport::default(),
         volumes: Vec::new(),
+        clients: None,
     };
     match env.handle().filter(|_| needs_status) {
         Some(core) => serve::spawn(query_and_respond(core, pending)),
@@ -271,8 +274,10 @@ async fn query_and_respond(core: CoreHandle, mut pending: HttpRequestAwaitingSta
             return core.with_net(|net| respond(net, pending.exchange, &pending.allowed_origin, &response));
         }
         let files = core.settings(|settings| settings.diagnostics.files.clone());
-        let volumes = files.inspect(VOLUME_USAGE_TIMEOUT, MemberFiles::volumes).await;
+        let volumes = files.clone().inspect(FILES_TIMEOUT, MemberFiles::volumes).await;
         pending.volumes = volumes.unwrap_or_default();
+        let tls = core.settings(|settings| settings.metrics.client_tls.clone());
+        pending.clients = files.connected_clients(FILES_TIMEOUT, tls).await;
     }
     // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = core.settings(|settings| settings.member.raft_status.leader() != 0);
@@ -322,7 +327,14 @@ impl HttpRequestAwaitingStatus {
         let cluster_id = env.identity().cluster_id;
         let mut response = match (self.endpoint, status) {
             (StatusEndpoint::Metrics, status) => {
-                let body = metrics::render(&env.settings, reads, status.ok(), &self.quotas, &self.volumes);
+                let body = metrics::render(
+                    &env.settings,
+                    reads,
+                    status.ok(),
+                    &self.quotas,
+                    &self.volumes,
+                    self.clients.as_deref(),
+                );
                 // As in etcd, a scrape does not include itself in the count.
                 env.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)

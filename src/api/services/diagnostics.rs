@@ -15,7 +15,8 @@ use ringd_log_core::mailbox::messages::Status as MemberStatus;
 use ringd_log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
 use ringd_proto::ringdpb::{
-    LoadRequest, LoadResponse, MemberProgress, Setting, SettingsRequest, SettingsResponse, UsageRequest, UsageResponse,
+    ClientsRequest, ClientsResponse, ConnectedClient, LoadRequest, LoadResponse, MemberProgress, RefusedClient,
+    Setting, SettingsRequest, SettingsResponse, UsageRequest, UsageResponse,
 };
 use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
@@ -25,12 +26,44 @@ use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
 use ringd_state_machine::mvcc::view::View;
 use ringd_storage::pages::{KeyVersionScan, RecordId, TreeScanProgress};
 use std::cmp::Reverse;
+use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a load measurement checks whether all serve cores have reported.
 const LOAD_POLL: Duration = Duration::from_millis(20);
+
+/// How long `Clients` waits for the TLS files, and how many connected clients it lists.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECTED_CLIENTS_MAX: usize = 100;
+
+pub(super) async fn clients(cx: &Context, _: ClientsRequest) -> Result<ClientsResponse, Status> {
+    let files = cx.settings(|settings| settings.diagnostics.files.clone());
+    let tls = cx.settings(|settings| settings.metrics.client_tls.clone());
+    let connected = files.connected_clients(CLIENTS_TIMEOUT, tls.clone()).await;
+    let connected = connected.ok_or_else(|| Status::new(Code::Unavailable, "failed to read the TLS files in time"))?;
+    let text = |host: Option<IpAddr>| host.map(|host| host.to_canonical().to_string()).unwrap_or_default();
+    let connected = (connected.into_iter().take(CONNECTED_CLIENTS_MAX)).map(|client| ConnectedClient {
+        host: text(client.host),
+        common_name: client.common_name,
+        expiry: client.admission.as_ref().copied().unwrap_or_default(),
+        refusal: client.admission.err().unwrap_or_default(),
+    });
+    let refused = tls.refused_clients().into_iter().map(|client| RefusedClient {
+        host: text(client.host),
+        reason: client.reason.name().to_string(),
+        error: client.error,
+        count: client.count,
+        first_age_ms: client.first.elapsed().as_millis() as u64,
+        last_age_ms: client.last.elapsed().as_millis() as u64,
+    });
+    Ok(ClientsResponse {
+        header: Some(cx.header()),
+        refused: refused.collect(),
+        connected: connected.collect(),
+    })
+}
 
 pub(super) async fn settings(cx: &Context, _: SettingsRequest) -> Result<SettingsResponse, Status> {
     let flags = cx.settings(|settings| settings.diagnostics.redacted_flags.clone());

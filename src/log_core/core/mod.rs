@@ -37,6 +37,7 @@ use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::peer_protocol::messages::TransportCommand;
+use crate::write_time::WriteTimeMeter;
 use reports::ScrapedUsage;
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion};
@@ -59,6 +60,7 @@ pub struct LogCore {
     requests: Requests,
     membership: Membership,
     scraped_quotas: ScrapedUsage,
+    write_time: WriteTimeMeter,
     startup_bytes: usize,
 }
 
@@ -94,6 +96,7 @@ impl LogCore {
                 counters: LogCoreCounters::default(),
             },
             scraped_quotas: ScrapedUsage::default(),
+            write_time: WriteTimeMeter::default(),
             startup_bytes,
         }
     }

@@ -7,6 +7,7 @@ use crate::limits::QUOTA_METRICS_PREFIXES_MAX;
 use crate::mailbox::messages::{QuotaQuery, QuotaReport, StandbyReport, Status};
 use crate::mailbox::scrub::ScrubTargets;
 use crate::space;
+use crate::write_time::Progress;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::ringdpb::QuotaStatus;
 use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
@@ -36,6 +37,27 @@ impl ScrapedUsage {
 }
 
 impl LogCore {
+    /// Accounts for the time since the previous loop iteration began, whose work ended at `worked_until`. Call it
+    /// before each iteration takes its input. `cpu_wait` is called rarely, and gives the wait since its previous call.
+    pub fn account_time(&mut self, worked_until: Duration, now: Duration, cpu_wait: impl FnOnce() -> Duration) {
+        let node = self.cx.replica.node_ref();
+        let writes = self.requests.writes();
+        let (in_flight, ended) = writes.admitted();
+        let progress = Progress {
+            queued: writes.queued().0,
+            in_flight,
+            ended,
+            last_index: node.last_index(),
+            persisted_index: node.persisted_index(),
+            commit_index: node.commit_index(),
+            applied_index: self.cx.state.applied_index(),
+            has_peers: !node.is_only_member(),
+        };
+        if let Some(part) = self.write_time.advance(progress, worked_until, now, cpu_wait) {
+            self.raft_status().set_largest_write_part(part);
+        }
+    }
+
     pub(super) fn status(&mut self, now: Duration) -> Status {
         self.membership
             .update_fitness(&mut self.cx, &self.health, &mut self.storage);
@@ -51,6 +73,7 @@ impl LogCore {
         let members = self.cx.state.members();
         let node = self.cx.replica.node_ref();
         Status {
+            write_time: self.write_time.recent(now),
             write_window_bytes: self.requests.writes().window_bytes(),
             queued_write_bytes: self.requests.writes().queued().1,
             load_percent: self.background().load_percent(),

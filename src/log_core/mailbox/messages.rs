@@ -11,6 +11,7 @@ use crate::consensus::node::status::RaftStatus;
 use crate::counters::LogCoreCounters;
 use crate::memory::MemoryUse;
 use crate::peer_protocol::hashes::MemberHashes;
+use crate::write_time::RecentWriteTime;
 use bytes::Bytes;
 use ringd_disk::damage::Damage;
 use ringd_flow::{Flow, Wait, WatchPressure, WriteCost};
@@ -470,6 +471,7 @@ pub struct StandbyReport {
 /// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
+    pub write_time: RecentWriteTime,
     /// The size of the write window.
     pub write_window_bytes: u64,
     /// The cost of the writes that wait for the write window.

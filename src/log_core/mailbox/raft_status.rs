@@ -2,8 +2,9 @@
 //! and the serve cores read them without sending it a request.
 
 use crate::assembly::presence::MemberReport;
+use crate::write_time::WritePart;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, OnceLock};
 
@@ -19,6 +20,7 @@ pub struct SharedRaftStatus {
     wants_profiles: AtomicBool,
     has_hint_subscribers: AtomicBool,
     uses_deltas: AtomicBool,
+    largest_write_part: AtomicU8,
     /// The calls in progress, or completed, that remove this member.
     departures: AtomicU32,
     is_contested: AtomicBool,
@@ -146,6 +148,15 @@ impl SharedRaftStatus {
     /// Records whether the log core proposes delta entries.
     pub(crate) fn set_uses_deltas(&self, uses_deltas: bool) {
         self.uses_deltas.store(uses_deltas, Ordering::Relaxed);
+    }
+
+    /// What the latest writes have waited for most.
+    pub fn largest_write_part(&self) -> WritePart {
+        WritePart::ALL[usize::from(self.largest_write_part.load(Ordering::Relaxed))]
+    }
+
+    pub(crate) fn set_largest_write_part(&self, part: WritePart) {
+        self.largest_write_part.store(part as u8, Ordering::Relaxed);
     }
 
     /// Requests one poll of the peers' profiles.

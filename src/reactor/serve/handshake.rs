@@ -34,10 +34,14 @@ pub async fn accept_tls(
     let connection = run_handshake(move || accept.accept(is_masked)).await;
     let connection = connection.map_err(io::Error::other)?;
     let stream = handshake(stream, connection.into(), hello, is_masked).await?;
-    if let Some(address) = stream.peer_address().filter(|_| acceptor.checks_address)
-        && let Some(presented) = stream.certificates().first().cloned()
-    {
-        peer_address::verify(&presented, address.ip()).await?;
+    let address = stream.peer_address();
+    let chain = stream.certificates();
+    if let Some(presented) = chain.first() {
+        if let Some(address) = address.filter(|_| acceptor.checks_address) {
+            peer_address::verify(presented, address.ip()).await?;
+        }
+        let security = acceptor.security.clone();
+        stream.hold(run_handshake(move || security.add_client(address, chain)).await);
     }
     // Recheck revocation: the CRL may have been reloaded mid-handshake, which the client can drag out.
     if acceptor.security.can_revoke() {

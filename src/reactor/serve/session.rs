@@ -4,7 +4,7 @@ use super::sockets::{receive_from, send_to};
 use crate::limits::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
 use bytes::Bytes;
 use ringd_tls::handshake_error;
-use ringd_tls::{RevokedSerialNumbers, serial_numbers};
+use ringd_tls::{ConnectedClientGuard, RevokedSerialNumbers, serial_numbers};
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use std::cell::{OnceCell, RefCell};
@@ -28,6 +28,7 @@ pub(super) struct TlsSession {
     is_eof: bool,
     /// The serial numbers of the peer's chain, kept because every open connection is checked against the CRL often.
     serials: OnceCell<Vec<Vec<u8>>>,
+    pub client: Option<ConnectedClientGuard>,
 }
 
 /// A non-blocking writer for a socket.
@@ -57,6 +58,7 @@ impl TlsSession {
             encrypted: 0,
             is_eof: false,
             serials: OnceCell::new(),
+            client: None,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::lookup;
 use crate::socket::{stagger, start_connect};
 use bytes::{Bytes, BytesMut};
 use ringd_config::values::NetAddress;
-use ringd_tls::RevokedSerialNumbers;
+use ringd_tls::{ConnectedClientGuard, RevokedSerialNumbers};
 use rustix::event::PollFlags;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
@@ -82,6 +82,13 @@ impl SocketStream {
         SocketStream {
             session: Some(Rc::new(RefCell::new(session))),
             ..self
+        }
+    }
+
+    /// Keeps the peer among the connected clients until the TLS session ends.
+    pub(super) fn hold(&self, client: Option<ConnectedClientGuard>) {
+        if let Some(session) = &self.session {
+            session.borrow_mut().client = client;
         }
     }
 

@@ -320,11 +320,13 @@ impl LogThread {
         let mut busy = true;
         let mut has_been_ready = false;
         let mut available = 0;
+        let mut slept_since = None;
         loop {
             reactor.begin_iteration();
             activity.begin_iteration();
             let now = began.elapsed();
             let was_stopping = self.shutdown.is_in_progress();
+            core.account_time(slept_since.take().unwrap_or(now), now, || cpu.take_wait());
             core.detect_pause(now);
             core.pace_rounds(now, || cpu.is_short(now));
             if postponed_tick.take().is_some_and(|due| due <= now) {
@@ -369,7 +371,7 @@ impl LogThread {
             trimmer.poll(core, now);
             let deadline = core.latest_deadline().min(ports.peers.streams.deadline());
             postponed_tick = Some(core.deadline()).filter(|due| *due < deadline);
-            let mut until = deadline.saturating_sub(began.elapsed());
+            let mut until = deadline.saturating_sub(*slept_since.insert(began.elapsed()));
             if was_stopping {
                 until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }

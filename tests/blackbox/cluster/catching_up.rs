@@ -102,7 +102,7 @@ async fn assert_serves_only_local_reads(member: &Server, token: Option<&str>, vo
         )
     });
     served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot));
-    served.retain(|method| !matches!(method, Usage | Load | Settings | QuotaList));
+    served.retain(|method| !matches!(method, Usage | Load | Settings | Clients | QuotaList));
     if member.metrics().contains("etcd_server_has_leader 0") {
         served.retain(|method| *method != Defragment);
     }

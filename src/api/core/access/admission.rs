@@ -157,7 +157,7 @@ impl CallAdmission {
             return Ok(());
         }
         let is_allowed = match (method, message) {
-            (Method::Usage | Method::Load | Method::Settings | Method::QuotaList, _) => true,
+            (Method::Usage | Method::Load | Method::Settings | Method::Clients | Method::QuotaList, _) => true,
             (Method::Status | Method::Snapshot | Method::MemberRoles, _) => true,
             _ if self.raft_status.is_read_only() => self.is_read(method, message),
             // A malformed request passes, so that it fails with its decoding error.

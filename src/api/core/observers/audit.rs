@@ -60,7 +60,16 @@ pub(in crate::core) fn is_audited(method: Method) -> bool {
     let is_read = matches!(method, Range | RangeStream | LeaseTimeToLive | LeaseLeases | Leader)
         || matches!(
             method,
-            MemberList | MemberRoles | QuotaList | StandbyStatus | Status | Load | Settings | HealthCheck | HealthList
+            MemberList
+                | MemberRoles
+                | QuotaList
+                | StandbyStatus
+                | Status
+                | Load
+                | Settings
+                | Clients
+                | HealthCheck
+                | HealthList
         )
         || matches!(
             method,

@@ -69,8 +69,12 @@ impl CallParts<'_> {
             let times = &self.env.metrics.apply_times[state.method as usize];
             times[usize::from(applied.outcome.result.is_ok())].observe(apply_time, 1);
         }
-        self.calls
-            .set_progress(caller, RaftWaitProgress::Applied { at, apply_time });
+        let progress = RaftWaitProgress::Applied {
+            at,
+            apply_time,
+            largest_part: self.env.settings.member.raft_status.largest_write_part(),
+        };
+        self.calls.set_progress(caller, progress);
         self.observers.applied(caller, &applied.outcome);
     }
 

@@ -10,6 +10,7 @@ use crate::limits::diagnostics::USER_NAME_BYTES_MAX;
 use crate::method::Method;
 use ringd_flow::WaitReason;
 use ringd_keys::{printable, truncated};
+use ringd_log_core::write_time::WritePart;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::date::timestamp;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -32,6 +33,8 @@ pub(crate) enum RaftWaitProgress {
         at: Duration,
         /// Time spent applying the write.
         apply_time: Duration,
+        /// What the writes of that moment have waited for most.
+        largest_part: WritePart,
     },
 }
 
@@ -83,7 +86,7 @@ impl LatencyPhases {
                 respond: respond(at),
                 ..LatencyPhases::default()
             },
-            RaftWaitProgress::Applied { at, apply_time } => {
+            RaftWaitProgress::Applied { at, apply_time, .. } => {
                 let waited = at.saturating_sub(received);
                 let apply = apply_time.min(waited);
                 LatencyPhases {
@@ -212,6 +215,10 @@ impl SlowLog {
         };
         let took = times.took(now);
         let phases = LatencyPhases::of(is_read, times.received, took, progress);
+        let cause = match progress {
+            RaftWaitProgress::Applied { largest_part, .. } => Some(largest_part.name()),
+            RaftWaitProgress::Pending | RaftWaitProgress::Readable(_) => None,
+        };
         let has_waited = !times.wait.time.is_zero();
         tracing::warn!(
             took = ?took,
@@ -226,6 +233,7 @@ impl SlowLog {
             error = result.err().map(|status| &*status.message),
             remote = remote(),
             user = (!user.is_empty()).then(|| printable(truncated(user.as_bytes(), USER_NAME_BYTES_MAX))),
+            cause,
             waited = has_waited.then(|| field::debug(times.wait.time)),
             "waited-for" = has_waited.then_some(WaitReason::NAMES[times.wait.reason as usize]),
             "read-index" = phases.read_index.map(field::debug),
@@ -257,6 +265,7 @@ mod tests {
     fn phases_add_up_to_the_total() {
         let applied = |apply_time| RaftWaitProgress::Applied {
             at: 4 * SECOND,
+            largest_part: WritePart::Apply,
             apply_time,
         };
         let table = [

@@ -15,6 +15,7 @@ mod quotas;
 mod requests;
 mod ringd;
 mod scrub;
+mod tls;
 mod watches;
 
 pub use process::DROPPED_LOG_LINES;
@@ -37,6 +38,7 @@ use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::features::ClusterFeature;
 use ringd_state_machine::state_table::ClusterRole;
+use ringd_tls::ConnectedClient;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.
@@ -55,6 +57,7 @@ pub(super) fn render(
     status: Option<&Status>,
     quotas: &QuotaReport,
     volumes: &[VolumeUsage],
+    clients: Option<&[ConnectedClient]>,
 ) -> String {
     let mut text = MetricsText::default();
     let registry = &*settings.metrics.registry;
@@ -92,6 +95,7 @@ pub(super) fn render(
     ringd::put(&mut text, settings, status);
     ringd::put_volumes(&mut text, volumes);
     diagnostics::put(&mut text, &settings.metrics);
+    tls::put(&mut text, &settings.metrics, clients);
     text.finish()
 }
 

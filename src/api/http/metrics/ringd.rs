@@ -7,6 +7,7 @@ use crate::member_files::VolumeUsage;
 use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
 use ringd_log_core::mailbox::messages::Status;
 use ringd_log_core::memory::MemoryUse;
+use ringd_log_core::write_time::{RecentWriteTime, WritePart};
 use ringd_metrics::MetricType::{self, Counter, Gauge, Histogram};
 use ringd_metrics::MetricsText;
 use ringd_reactor::activity::{MailboxGauge, ThreadStats};
@@ -40,6 +41,7 @@ pub(super) fn put(text: &mut MetricsText, settings: &ApiSettings, status: Option
     if let Some(status) = status {
         put_group_commits(text, status);
         put_deltas(text, status);
+        put_write_time(text, &status.write_time);
         let help = "A slightly high estimate of the size of a snapshot, which has the data and its history in etcd's \
                     uncompressed format.";
         let size = status.uncompressed_size as f64;
@@ -76,6 +78,23 @@ pub(super) fn put_volumes(text: &mut MetricsText, volumes: &[VolumeUsage]) {
     for volume in volumes {
         text.series(&[("directory", volume.directory)], volume.available_bytes as f64);
     }
+}
+
+fn put_write_time(text: &mut MetricsText, time: &RecentWriteTime) {
+    let help = "Writes of this member's clients in the last minute.";
+    text.single("ringd_recent_writes", Gauge, help, time.writes);
+    let help = "The mean time of such a write, by what it waited for.";
+    text.family("ringd_recent_write_seconds", Gauge, help);
+    for (part, seconds) in WritePart::ALL.into_iter().zip(time.of_write) {
+        text.series(&[("part", part.name())], seconds);
+    }
+    let help = "The mean time of any log entry on this member in the last minute, by what it waited for.";
+    text.family("ringd_recent_entry_seconds", Gauge, help);
+    for (part, seconds) in WritePart::OF_ENTRIES.into_iter().zip(time.of_entry) {
+        text.series(&[("part", part.name())], seconds);
+    }
+    let help = "How long the log core has waited for a CPU in the last minute, in waits of 20 ms or more.";
+    text.single("ringd_recent_cpu_stall_seconds", Gauge, help, time.stalled);
 }
 
 fn put_deltas(text: &mut MetricsText, status: &Status) {
