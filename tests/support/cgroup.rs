@@ -1,4 +1,4 @@
-//! A memory cgroup for a server, as a container has one.
+//! Cgroups that limit a server's memory or CPU time, as those of a container do.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,61 +9,42 @@ use std::process::Command;
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// A cgroup of version 1 or 2. Drop it after its processes have exited.
-pub struct MemoryCgroup {
+struct Cgroup {
     directory: PathBuf,
-    limit: &'static str,
+    is_version_2: bool,
 }
 
-impl MemoryCgroup {
-    /// Creates a cgroup with a limit of `bytes` and no swap. Reports a skip if that is not permitted.
-    pub fn create(bytes: u64) -> Option<Self> {
-        let skip = |error: &io::Error| super::skipped(&format!("a memory cgroup: {error}"));
-        Self::try_create(bytes).inspect_err(skip).ok()
-    }
-
-    fn try_create(bytes: u64) -> io::Result<Self> {
+impl Cgroup {
+    fn create(controller: &str) -> io::Result<Self> {
         let groups = fs::read_to_string("/proc/self/cgroup")?;
-        let own = |marker| groups.lines().find_map(|line| Some(line.split_once(marker)?.1));
-        let (parent, limit, swap) = match (own(":memory:/"), own("0::/")) {
-            (Some(path), _) => (
-                Path::new(ROOT).join("memory").join(path),
-                "memory.limit_in_bytes",
-                "memory.swappiness",
-            ),
-            (None, Some(path)) => (delegating_ancestor(path)?, "memory.max", "memory.swap.max"),
+        let own = |wanted: &str| {
+            groups.lines().find_map(|line| {
+                let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+                controllers.split(',').any(|name| name == wanted).then_some(path)
+            })
+        };
+        let (parent, is_version_2) = match (own(controller), own("")) {
+            (Some(path), _) => (Path::new(ROOT).join(controller).join(path), false),
+            (None, Some(path)) => (delegating_ancestor(path, controller)?, true),
             (None, None) => return Err(io::ErrorKind::Unsupported.into()),
         };
         let directory = parent.join(format!("ringd-test-{}", rand::random::<u32>()));
         fs::create_dir(&directory)?;
-        let group = Self { directory, limit };
-        fs::write(group.directory.join(limit), bytes.to_string())?;
-        // A kernel without swap lacks the file.
-        let _ = fs::write(group.directory.join(swap), "0");
-        Ok(group)
+        Ok(Self {
+            directory,
+            is_version_2,
+        })
     }
 
-    /// A child without a limit of its own, and its directory. Reports a skip unless the cgroup has version 1.
-    pub fn unlimited_child(&self) -> Option<(Self, PathBuf)> {
-        if self.limit == "memory.max" {
-            super::skipped("a memory cgroup of version 1");
-            return None;
-        }
-        let directory = self.directory.join("child");
-        fs::create_dir(&directory).expect("a child cgroup");
-        let child = Self {
-            directory: directory.clone(),
-            limit: self.limit,
-        };
-        Some((child, directory))
+    /// Writes the file that has one of these names, in the order of the versions.
+    fn write(&self, names: [&str; 2], value: u64) -> io::Result<()> {
+        fs::write(
+            self.directory.join(names[usize::from(self.is_version_2)]),
+            value.to_string(),
+        )
     }
 
-    /// Changes the limit, as an in-place resize of a pod does.
-    pub fn resize(&self, bytes: u64) {
-        fs::write(self.directory.join(self.limit), bytes.to_string()).expect("a limit above the usage");
-    }
-
-    /// Makes the program start in this cgroup.
-    pub fn confine(&self, command: &mut Command) {
+    fn confine(&self, command: &mut Command) {
         let processes = File::options().write(true).open(self.directory.join("cgroup.procs"));
         let mut processes = processes.expect("the cgroup's list of processes");
         // SAFETY: the closure runs in the child between fork and exec, and only writes to a file that is open.
@@ -73,19 +54,86 @@ impl MemoryCgroup {
     }
 }
 
-/// The nearest v2 cgroup, from `own` upwards, whose children get the memory controller. Except for the machine's root,
-/// a cgroup that has processes, as the test's does, cannot delegate it.
-fn delegating_ancestor(own: &str) -> io::Result<PathBuf> {
+pub struct CpuCgroup(Cgroup);
+
+impl CpuCgroup {
+    /// Creates a cgroup that may use `percent` of one CPU. Reports a skip if that is not permitted.
+    pub fn create(percent: u64) -> Option<Self> {
+        let skip = |error: &io::Error| super::skipped(&format!("a CPU cgroup: {error}"));
+        let group = Self(Cgroup::create("cpu").inspect_err(skip).ok()?);
+        group.resize(percent);
+        Some(group)
+    }
+
+    pub fn resize(&self, percent: u64) {
+        // The quota is in microseconds of each 100 ms.
+        (self.0.write(["cpu.cfs_quota_us", "cpu.max"], percent * 1000)).expect("a valid quota");
+    }
+
+    /// Makes the program start in this cgroup.
+    pub fn confine(&self, command: &mut Command) {
+        self.0.confine(command);
+    }
+}
+
+pub struct MemoryCgroup(Cgroup);
+
+impl MemoryCgroup {
+    const LIMIT: [&str; 2] = ["memory.limit_in_bytes", "memory.max"];
+
+    /// Creates a cgroup with a limit of `bytes` and no swap. Reports a skip if that is not permitted.
+    pub fn create(bytes: u64) -> Option<Self> {
+        let skip = |error: &io::Error| super::skipped(&format!("a memory cgroup: {error}"));
+        Self::try_create(bytes).inspect_err(skip).ok()
+    }
+
+    fn try_create(bytes: u64) -> io::Result<Self> {
+        let group = Cgroup::create("memory")?;
+        group.write(Self::LIMIT, bytes)?;
+        // A kernel without swap lacks the file.
+        let _ = group.write(["memory.swappiness", "memory.swap.max"], 0);
+        Ok(Self(group))
+    }
+
+    /// A child without a limit of its own, and its directory. Reports a skip unless the cgroup has version 1.
+    pub fn unlimited_child(&self) -> Option<(Self, PathBuf)> {
+        if self.0.is_version_2 {
+            super::skipped("a memory cgroup of version 1");
+            return None;
+        }
+        let directory = self.0.directory.join("child");
+        fs::create_dir(&directory).expect("a child cgroup");
+        let child = Cgroup {
+            directory: directory.clone(),
+            is_version_2: false,
+        };
+        Some((Self(child), directory))
+    }
+
+    /// Changes the limit, as an in-place resize of a pod does.
+    pub fn resize(&self, bytes: u64) {
+        self.0.write(Self::LIMIT, bytes).expect("a limit above the usage");
+    }
+
+    /// Makes the program start in this cgroup.
+    pub fn confine(&self, command: &mut Command) {
+        self.0.confine(command);
+    }
+}
+
+/// The nearest v2 cgroup, from `own` upwards, whose children get `controller`. Except for the machine's root, a cgroup
+/// that has processes, as the test's does, cannot delegate it.
+fn delegating_ancestor(own: &str, controller: &str) -> io::Result<PathBuf> {
     let delegates = |group: &PathBuf| {
         let controllers = fs::read_to_string(group.join("cgroup.subtree_control")).unwrap_or_default();
-        controllers.split_whitespace().any(|name| name == "memory")
+        controllers.split_whitespace().any(|name| name == controller)
     };
     let mut ancestors = Path::new(own).ancestors().map(|path| Path::new(ROOT).join(path));
     let advice = "no ancestor delegates the controller; start a container with --cgroupns=host";
     ancestors.find(delegates).ok_or_else(|| io::Error::other(advice))
 }
 
-impl Drop for MemoryCgroup {
+impl Drop for Cgroup {
     fn drop(&mut self) {
         let _ = fs::remove_dir(&self.directory);
     }

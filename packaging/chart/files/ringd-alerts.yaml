@@ -84,6 +84,43 @@ groups:
         annotations:
           summary: "one WAL sync in a hundred takes over 100 ms on {{ $labels.instance }}"
           manual: docs/runbooks/slow-disk.md
+      - alert: RingdWritesSlow
+        expr: >-
+          sum without (part) (ringd_recent_write_seconds{job!=""}) > 0.025
+          and ringd_recent_writes{job!=""} >= 20
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "writes at {{ $labels.instance }} take over 25 ms on average; ringctl status names the cause"
+          manual: docs/runbooks/slow-writes.md
+      - alert: RingdCpuStarved
+        expr: ringd_recent_cpu_stall_seconds{job!=""} >= 3
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is throttled, or waits for a CPU"
+          manual: docs/runbooks/slow-writes.md
+      - alert: RingdClientLockedOut
+        expr: increase(ringd_tls_refused_handshakes_total{job!="", port="client", reason!="other"}[5m]) > 0
+        for: 6m
+        labels: {severity: critical}
+        annotations:
+          summary: "TLS handshakes at {{ $labels.instance }} keep failing: {{ $labels.reason }}"
+          manual: docs/runbooks/certificate-expiry.md
+      - alert: RingdClientInadmissible
+        expr: ringd_tls_inadmissible_clients{job!=""} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} would refuse a connected client's next connection"
+          manual: docs/runbooks/certificate-expiry.md
+      - alert: RingdClientCertificateExpires
+        expr: ringd_tls_client_expiry_timestamp_seconds{job!=""} - time() < 28 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of a client of {{ $labels.instance }} expires within 28 days"
+          manual: docs/runbooks/certificate-expiry.md
       - alert: RingdCorruptionFound
         expr: increase(ringd_scrub_findings_total{job!=""}[1d]) > 0
         labels: {severity: warning}

@@ -15,13 +15,15 @@ use crate::online::load::LOAD;
 use crate::source::{Keyspace, Scan, USAGE};
 use futures_util::future::join_all;
 use ringd_client::proto::{AuthStatusRequest, AuthUserListRequest, AuthenticateRequest};
-use ringd_client::{Bytes, Error};
-use ringd_proto::ringdpb::{LoadRequest, LoadResponse, UsageRequest, UsageResponse};
+use ringd_client::{Bytes, Error, Method};
+use ringd_proto::ringdpb::{ClientsRequest, ClientsResponse, LoadRequest, LoadResponse, UsageRequest, UsageResponse};
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 
+const CLIENTS: Method = Method::read("/ringdpb.Diagnostics/Clients").local();
+const DEFAULT_ELECTION_SECONDS: f64 = 1.0;
 /// A member takes up to three seconds to dial its peers, and as long to read its files.
 const RESTART_REPORT_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often a sync and a quorum's confirmation are timed, so that one outlier is no finding.
@@ -78,8 +80,8 @@ pub(crate) struct Examination<'a> {
 pub(crate) struct Observation<'a> {
     pub member: &'a Member,
     pub settings: Settings,
-    /// In seconds.
-    pub election_timeout: Fact<f64>,
+    /// In seconds; the default if it is neither shown nor given.
+    pub election_timeout: f64,
     restart: Fact<RestartReport>,
     pub client_port: Port,
     pub peer_port: Port,
@@ -88,6 +90,7 @@ pub(crate) struct Observation<'a> {
     pub samples: Vec<Scrape>,
     has_last_sample: bool,
     pub load: Fact<LoadResponse>,
+    pub clients: Fact<ClientsResponse>,
     /// How it has failed since the cluster probe, which no longer describes it then.
     pub lapse: Option<Unknown>,
 }
@@ -271,7 +274,7 @@ impl<'a> Observation<'a> {
         );
         let load = Err(Unknown::new("it does not respond"));
         let given = access.election_timeout.map(|timeout| timeout.as_secs_f64());
-        let election_timeout = settings.election_timeout().or_else(|cause| given.ok_or(cause));
+        let election_timeout = (settings.election_timeout().ok().or(given)).unwrap_or(DEFAULT_ELECTION_SECONDS);
         Observation {
             member,
             election_timeout,
@@ -283,6 +286,7 @@ impl<'a> Observation<'a> {
             samples: Vec::new(),
             has_last_sample: false,
             load,
+            clients: Err(Unknown::new("it does not respond")),
             lapse: None,
         }
     }
@@ -320,7 +324,9 @@ impl<'a> Observation<'a> {
             probe.confirmation.as_ref().ok()?;
             probe.contact.confirm(access, plan.deadline()).await.err()
         };
-        let (unconfirmed, ()) = tokio::join!(confirming, self.scrape(access, plan.deadline()));
+        let listing = by(plan.deadline(), probe.contact.client.unary(CLIENTS, &ClientsRequest {}));
+        let (unconfirmed, clients, ()) = tokio::join!(confirming, listing, self.scrape(access, plan.deadline()));
+        self.clients = clients;
         self.lapse = unconfirmed.map(|cause| cause.after("it has failed during the examination"));
         self.has_last_sample = self.samples.len() > earlier;
     }

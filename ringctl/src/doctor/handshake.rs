@@ -63,7 +63,8 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    /// Nothing is sent on the connection, so the server need not be trusted, and its certificate may have expired.
+    /// The handshake is given up once the server has shown its certificate. So the server need not be trusted, and a
+    /// member does not count a client without a certificate.
     pub(super) async fn observe(origin: &Origin, deadline: Instant) -> Fact<Handshake> {
         let observer = Arc::new(Observer::default());
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
@@ -75,7 +76,7 @@ impl Handshake {
         let result = by(deadline, origin.handshake(config, "")).await;
         let requires_certificate = observer.trusted.get().is_some();
         match (result, observer.chain.get().cloned()) {
-            (Err(cause), chain) if chain.is_none() || !requires_certificate => Err(cause),
+            (Err(cause), None) => Err(cause),
             (_, Some(Some(chain))) => Ok(Handshake {
                 chain,
                 requires_certificate,
@@ -132,7 +133,7 @@ impl ServerCertVerifier for Observer {
         let issuers = intermediates.iter().map(|der| Certificate::parse(der));
         self.chain
             .get_or_init(|| [Certificate::parse(leaf)].into_iter().chain(issuers).collect());
-        Ok(ServerCertVerified::assertion())
+        Err(CertificateError::ApplicationVerificationFailure.into())
     }
 
     fn verify_tls12_signature(

@@ -27,3 +27,5 @@ pub(super) const CHART_BARS_MAX: usize = 10;
 pub(super) const LIMIT_SHARE: f64 = 0.9;
 /// History in this part of the quota is a finding, however recent the last compaction is.
 pub(super) const HISTORY_QUOTA_SHARE: f64 = 0.4;
+/// A member whose stalls take this much of a minute is starved of CPU time.
+pub(super) const STALLED_SECONDS: f64 = 3.0;

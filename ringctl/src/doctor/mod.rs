@@ -23,6 +23,7 @@ mod report;
 mod restart;
 mod settings;
 mod text;
+mod write_time;
 
 pub(crate) use bundle::{Dashboard, STYLE, stored_page};
 pub(crate) use flags::ExaminationFlags;

@@ -6,6 +6,7 @@ use super::limits::COLUMNS;
 use super::metrics::WAL_SYNCS;
 use super::probe::Probe;
 use super::text::{clean, counted, seconds, wrap};
+use super::write_time::WriteTime;
 use crate::columns::shorten;
 use crate::table::size;
 use ringd_backup::server_errors::StatusError;
@@ -39,6 +40,7 @@ pub(crate) struct Overview {
     #[serde(skip)]
     survivor_text: Option<String>,
     problems: Vec<String>,
+    writes: Option<WriteTime>,
 }
 
 #[derive(Serialize)]
@@ -189,6 +191,7 @@ impl Overview {
             is_split: !cluster_probe.other_clusters.is_empty(),
             survivor: survivor.map(|member| format!("{:x}", member.listing.id)),
             survivor_text,
+            writes: WriteTime::of(cluster_probe),
             problems: [
                 &cluster_probe.other_clusters[..],
                 &cluster_probe.problems,
@@ -228,6 +231,7 @@ impl Overview {
         let identity = self.cluster_id.as_ref().zip(self.revision);
         let role = [self.role.clone().unwrap_or_else(unknown)];
         let mut facts = Vec::from_iter(self.problems.iter().map(|problem| ("Problem", problem.clone())));
+        facts.extend(self.writes.iter().map(|writes| ("Writes", writes.sentence())));
         facts.extend([
             (
                 "Cluster",

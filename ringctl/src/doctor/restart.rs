@@ -12,6 +12,8 @@ pub(crate) struct RestartReport {
     files: Option<Vec<String>>,
     /// By member ID, why a new connection to that peer failed, if it did.
     peers: BTreeMap<String, Option<String>>,
+    /// By member ID, the seconds of the fastest round trip on that connection. An older ringd omits this.
+    pub round_trips: Option<BTreeMap<String, f64>>,
 }
 
 impl RestartReport {

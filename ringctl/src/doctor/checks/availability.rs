@@ -41,15 +41,19 @@ const NO_WRITES: Condition = Condition {
 const NO_MARGIN: Condition = Condition {
     severity: Severity::Warning,
     summary: "No margin: one more failure loses the quorum",
-    cure: "Stop no other member. Bring back the voters that are not healthy, or add a third voter to two with \
-           `ringctl member add`.",
+    cure: "Stop no other member. Start the voters that are down, or restore the network between them.",
     runbook: "docs/runbooks/member-down.md",
+};
+const TWO_VOTERS: Condition = Condition {
+    summary: "No margin: one more failure loses the quorum",
+    cure: "Stop neither member. Add a third voter with `member add`, which needs its name and its peer URL.",
+    ..NO_MARGIN
 };
 const UNHEALTHY: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member is not healthy",
-    cure: "Read its log, and start it if it is down. If its machine or its data is lost, run `ringctl member replace \
-           ID NAME --peer-urls URL`; with --initial-cluster-state=auto, starting it empty is enough.",
+    cure: "Read its log, and start it if it is down. If its machine or its data is lost, use `member replace`, as the \
+           runbook says; with --initial-cluster-state=auto, starting it empty is enough.",
     runbook: "docs/runbooks/member-down.md",
 };
 const ELECTIONS: Condition = Condition {
@@ -89,9 +93,10 @@ pub(super) fn quorum(exam: &Examination, outcome: &mut Outcome) {
         (_, None) => outcome.gaps.push(cluster_probe.problems.join("; ")),
         // A sole voter is a choice, not a fault.
         (_, Some(0)) if voters > 1 => {
-            outcome
-                .found
-                .push((NO_MARGIN, [vec![evidence], cluster_probe.broken_links()].concat()));
+            let broken_links = cluster_probe.broken_links();
+            let is_complete = healthy == voters && broken_links.is_empty();
+            let condition = if is_complete { TWO_VOTERS } else { NO_MARGIN };
+            outcome.found.push((condition, [vec![evidence], broken_links].concat()));
         }
         _ => outcome.require_quorum(exam),
     }

@@ -28,8 +28,8 @@ const COMPACTION_AGE_SECONDS: f64 = 86_400.0;
 const DIVERGED: Condition = Condition {
     severity: Severity::Critical,
     summary: "The members' hashes differ",
-    cure: "Stop the member that differs from the majority, keep a copy of its directory, and run `ringctl member \
-           replace ID NAME --peer-urls URL`.",
+    cure: "Stop the member that differs from the majority, keep a copy of its directory, and use `member replace`, as \
+           the runbook says.",
     runbook: "docs/runbooks/corrupt-member.md",
 };
 const DIFFERENCE_FOUND: Condition = Condition {
@@ -98,7 +98,7 @@ const ETCD_QUOTA: Condition = Condition {
 const PREFIX_QUOTA: Condition = Condition {
     severity: Severity::Warning,
     summary: "A prefix has nearly filled its quota",
-    cure: "Find it with `ringctl quota list`. Delete keys there, or raise the limit with `ringctl quota set`.",
+    cure: "Find it with `ringctl quota list`. Delete keys there, or raise the limit with `quota set`.",
     runbook: "docs/runbooks/prefix-full.md",
 };
 const UNCOMPACTED: Condition = Condition {

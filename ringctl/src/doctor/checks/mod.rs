@@ -5,8 +5,10 @@
 #[cfg(test)]
 mod advice;
 mod availability;
+mod clients;
 mod copies;
 mod data;
+mod drift;
 mod outcome;
 mod peer_certificates;
 mod resources;
@@ -21,7 +23,7 @@ use outcome::Outcome;
 type Check = fn(&Examination, &mut Outcome);
 
 /// Findings of the same severity are reported in this order.
-const CHECKS: [(&str, Check); 27] = [
+const CHECKS: [(&str, Check); 31] = [
     ("quorum", availability::quorum),
     ("hashes", data::hashes),
     ("cluster", topology::cluster),
@@ -39,12 +41,16 @@ const CHECKS: [(&str, Check); 27] = [
     ("descriptors", resources::descriptors),
     ("copies", copies::copies),
     ("certificates", security::certificates),
+    ("clients", clients::check),
     ("client-port", security::client_port),
     ("peer-port", security::peer_port),
     ("elections", availability::elections),
+    ("write-latency", timing::write_latency),
+    ("cpu-latency", timing::cpu_latency),
     ("disk-latency", timing::disk_latency),
     ("peer-latency", timing::peer_latency),
     ("clocks", timing::clocks),
+    ("settings", drift::settings),
     ("compaction", data::compaction),
     ("scrub", data::scrub),
     ("repairs", data::repairs),

@@ -8,7 +8,8 @@ use crate::doctor::report::{Condition, Severity};
 const EXPIRING: Condition = Condition {
     severity: Severity::Warning,
     summary: "A certificate expires soon",
-    cure: "Issue a new certificate, and replace the file. Members reload their own without a restart.",
+    cure: "Issue a new certificate, and replace the file. Members reload their own without a restart. A client \
+           is reported until its connections with the old one are closed.",
     runbook: "docs/runbooks/certificate-expiry.md",
 };
 const EXPIRED: Condition = Condition {
@@ -72,14 +73,20 @@ pub(super) fn certificates(exam: &Examination, outcome: &mut Outcome) {
         }
     }
     for (place, certificate) in in_use {
-        let left = certificate.not_after as f64 - now();
-        let end = chrono::DateTime::from_timestamp(certificate.not_after, 0).unwrap_or_default();
-        let evidence = format!("{place}: \"{}\" is valid until {end}", certificate.subject);
-        if left < 0.0 {
-            outcome.add(EXPIRED, evidence);
-        } else if left < exam.plan.expiry_warning.as_secs_f64() {
-            outcome.add(EXPIRING, format!("{evidence}, for {:.1} more days", left / 86_400.0));
-        }
+        let subject = format!("{place}: \"{}\"", certificate.subject);
+        judge_expiry(&subject, certificate.not_after, exam, outcome);
+    }
+}
+
+/// Reports the certificate `subject` if it is valid only until `not_after`, in seconds since 1970.
+pub(super) fn judge_expiry(subject: &str, not_after: i64, exam: &Examination, outcome: &mut Outcome) {
+    let left = not_after as f64 - now();
+    let end = chrono::DateTime::from_timestamp(not_after, 0).unwrap_or_default();
+    let evidence = format!("{subject} is valid until {end}");
+    if left < 0.0 {
+        outcome.add(EXPIRED, evidence);
+    } else if left < exam.plan.expiry_warning.as_secs_f64() {
+        outcome.add(EXPIRING, format!("{evidence}, for {:.1} more days", left / 86_400.0));
     }
 }
 

@@ -2,7 +2,7 @@
 //! series.
 
 mod dashboards;
-mod rules;
+pub(super) mod rules;
 
 use std::time::Duration;
 

@@ -12,14 +12,14 @@ fn standby_cluster_passes_only_by_its_replicators_word() {
     let replicator = Replicator::synced(&source.members[0], &standby.members[0], "");
     let url = format!("--copy-urls={}", replicator.metrics_address());
     let at_source = Ringctl::at(&source.members[0]).with(&url);
-    at_source.prints(DOCTOR, 0, &["27 checks passed"]);
+    at_source.prints(DOCTOR, 0, &["31 checks passed"]);
     let at_standby = Ringctl::at(&standby.members[0]);
     at_standby.finds(&["The cluster is a standby", "follows all keys"]);
     let at_standby = at_standby.with("--skip=role");
     at_standby.prints(DOCTOR, 2, &["UNCHECKED copies", "--copy-urls"]);
     at_standby
         .with(&url)
-        .prints(DOCTOR, 0, &["26 checks passed, 1 skipped"]);
+        .prints(DOCTOR, 0, &["30 checks passed, 1 skipped"]);
     drop(standby);
     at_source.finds(&["takes no batches"]);
     drop(replicator);

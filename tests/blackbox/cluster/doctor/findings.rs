@@ -242,7 +242,7 @@ fn slow_disk_of_an_idle_member_is_found_until_it_is_fast() {
         let cluster = start(&[program], &[&format!("--wal-dir={}/wal", disk.path().display())]);
         let ringctl = Ringctl::at(&cluster.members[0]);
         disk.delay_syncs(Duration::from_millis(400));
-        ringctl.finds(&["A disk is slow", "its election timeout is 3.0 s"]);
+        ringctl.finds(&["A disk is slow", "should take less than 10"]);
         disk.delay_syncs(Duration::ZERO);
         ringctl.finds_nothing();
     }
@@ -254,7 +254,7 @@ fn slow_peers_are_found_until_they_are_fast() {
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     let ringctl = Ringctl::at(&cluster.members[0]);
     proxies.delay(Duration::from_millis(350));
-    ringctl.finds(&["The peers are slow", "one: a quorum takes", "two: a quorum takes"]);
+    ringctl.finds(&["The peers are slow", "one: a round trip takes", "two: a quorum takes"]);
     proxies.delay(Duration::ZERO);
     ringctl.finds_nothing();
 }

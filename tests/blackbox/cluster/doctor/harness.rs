@@ -131,7 +131,7 @@ impl Ringctl {
                     .any(|cause| gap["cause"].to_string().contains(cause))
             };
             let is_expected = match output.code {
-                Some(0) => list("passed").len() == 26,
+                Some(0) => list("passed").len() == 30,
                 Some(2) => list("unchecked").iter().all(is_of_etcd) && has_etcd(),
                 _ => false,
             };

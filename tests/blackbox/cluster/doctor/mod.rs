@@ -2,7 +2,9 @@
 
 mod bundle;
 mod certificates;
+mod clients;
 mod copies;
+mod cures;
 mod etcd_members;
 mod findings;
 mod harness;
@@ -10,5 +12,6 @@ mod old_etcd;
 mod random;
 mod resources;
 mod security;
+mod slow_writes;
 mod status;
 mod topology;

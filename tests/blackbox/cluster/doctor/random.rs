@@ -21,7 +21,7 @@ use support::proxy::PeerTrafficProxies;
 use support::{block_on, etcd, number_from_environment, wait};
 
 /// A skipped check can only make the doctor pass more clusters. The proxies admit no handshake of the doctor's.
-const SKIPPED: &str = "--skip=disk-latency,peer-latency,elections,certificates";
+const SKIPPED: &str = "--skip=cpu-latency,disk-latency,peer-latency,elections,certificates";
 
 /// In the order in which they are made: the later ones can keep the cluster from serving the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

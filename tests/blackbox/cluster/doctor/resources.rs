@@ -123,21 +123,24 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
     cluster.wait();
     disk.delay_syncs(Duration::from_millis(150));
     let ringctl = Ringctl::at(&cluster.members[0]);
-    let hidden = [
-        "Incomplete",
-        "UNCHECKED disk-space",
-        "its election timeout is not visible",
-    ];
-    ringctl.prints(STRICT, 2, &hidden);
-    ringctl.prints(DOCTOR, 2, &["UNCHECKED disk-latency"]);
+    // The disk is slow whatever the election timeout is.
+    ringctl.finds(&["A disk is slow"]);
+    ringctl.with("--election-timeout=10s").finds(&["A disk is slow"]);
+    disk.delay_syncs(Duration::ZERO);
+    ringctl.prints(STRICT, 2, &["Incomplete", "UNCHECKED disk-space"]);
     ringctl.prints("status", 0, &["not all disks are visible"]);
     let passed = ringctl.json(DOCTOR)["passed"].to_string();
-    for check in ["disk-space", "memory", "restart", "disk-latency"] {
+    for check in [
+        "disk-space",
+        "memory",
+        "restart",
+        "cpu-latency",
+        "write-latency",
+        "clients",
+    ] {
         assert!(passed.contains("quorum") && !passed.contains(check), "{passed}");
     }
-    ringctl.with("--election-timeout=1s").finds(&["A disk is slow"]);
-    let informed = ringctl.with("--election-timeout=10s");
-    informed.with("--skip=disk-space,memory,restart").prints(STRICT, 0, &[]);
+    ringctl.with("--skip=disk-space,memory,restart").prints(STRICT, 0, &[]);
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn healthy_mixed_clusters_show_each_program_and_raise_no_false_alarm() {
             assert!(text.contains(&format!("{} {version}", member.name())), "{text}");
         }
         // No retry, but an overloaded machine is slow indeed.
-        ringctl.ok("doctor --skip=disk-latency,peer-latency");
+        ringctl.ok("doctor --skip=cpu-latency,disk-latency,peer-latency");
         ringctl.finds_nothing();
         let status = ringctl.with(PATIENT).json("status");
         assert!(status["may_fail"] == 1 && status["revision"] == 5, "{status}");

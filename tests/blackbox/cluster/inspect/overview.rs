@@ -8,7 +8,7 @@ use support::ports::ReservedPort;
 use support::wait;
 
 /// These checks depend on the machine's load and disk, and would colour the sentence.
-const STEADY_CHECKS: &str = "--skip=disk-latency,peer-latency,disk-space,memory,clocks,elections";
+const STEADY_CHECKS: &str = "--skip=cpu-latency,disk-latency,peer-latency,disk-space,memory,clocks,elections";
 
 fn assert_no_pass(browser: &mut Browser) {
     let shown = browser.text("main");

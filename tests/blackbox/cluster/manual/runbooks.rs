@@ -73,6 +73,16 @@ fn rate_limit_is_set_and_raised() {
 }
 
 #[test]
+fn leadership_moves_off_a_slow_member() {
+    rehearse("slow-writes");
+}
+
+#[test]
+fn differing_setting_is_aligned() {
+    rehearse("settings-differ");
+}
+
+#[test]
 fn full_database_takes_writes_again() {
     rehearse("database-full");
 }

@@ -30,7 +30,7 @@ fn online(server: &Server, line: &str) -> CommandOutput {
 }
 
 /// Runs `program` for `server`, with `input` in a file on its standard input.
-fn with_input(mut program: Command, server: &Server, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
+pub(super) fn with_input(mut program: Command, server: &Server, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input.as_ref()).unwrap();
     file.rewind().unwrap();
