@@ -24,7 +24,7 @@ pub(crate) enum RingdOnlyCommand {
     /// pauses. In the prefix, * matches within one level; quote it for the shell.
     #[command(override_usage = "[prefix]")]
     Usage(usage::PrefixUsageArgs),
-    /// Shows the request load on the members, by key prefix, method and client
+    /// Shows the load on the members by key prefix, method and client, and who writes which keys
     Top(top::Top),
     /// Serves a read-only page for a cluster, a snapshot or a backup
     ///

@@ -30,6 +30,8 @@ const EXAMINATION_FLAGS: &[&str] = &[
     "metrics-urls",
     "skip",
 ];
+/// The flags of `top` that shape its tables.
+const TABLE_FLAGS: &[&str] = &["depth", "limit", "ports", "sort"];
 /// The flags that only a bucket has a use for, and the schemes of such buckets.
 const BUCKET_FLAGS: &[(&str, &[&str])] = &[
     ("platform-credentials", &["s3:", "az:", "gs:"]),
@@ -60,6 +62,8 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("revert", "stage-pause", &["namespace"]),
     ("revert", "timeline", &["from"]),
     ("switchover", "dest-password", &["dest-user"]),
+    ("top", "apiserver-user", &["flow-schema"]),
+    ("top", "flow-schema", &["apiserver-user"]),
     ("ui", "to-revision", &["from"]),
     ("usage", "quota-backend-bytes", &["from"]),
     ("usage", "to-revision", &["from"]),
@@ -178,6 +182,11 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
             format!("{command} does not support --write-out={format}")
         }
         ("backup restore" | "diff" | "trial", "table") => format!("{command} does not support --write-out=table"),
+        ("top", format) if scanned.has("flow-schema") => match TABLE_FLAGS.iter().find(|flag| scanned.has(flag)) {
+            Some(flag) => format!("--{flag} does not apply to --flow-schema"),
+            None if format == "simple" => return Ok(()),
+            None => format!("--write-out={format} does not apply to --flow-schema"),
+        },
         ("top", "json") if scanned.has("limit") => "--limit does not apply to --write-out=json".to_string(),
         _ => return Ok(()),
     };

@@ -212,6 +212,10 @@ mod tests {
         usage --depth=1 --depth=2 | 128 | more than once
         ui --from=A --metrics-urls=B | 128 | --metrics-urls applies only to a cluster
         top --once --limit=1 -w json | 4 | --limit
+        top --flow-schema=m | 128 | needs --apiserver-user
+        top --apiserver-user=u | 128 | needs --flow-schema
+        top --flow-schema=m --apiserver-user=u --sort=bytes | 4 | --sort does not apply
+        top --flow-schema=m --apiserver-user=u -w json | 4 | --write-out=json does not apply
         member replace 1 new --peer-urls=http://127.0.0.1:1 --peer-urls=http://127.0.0.1:2 | 128 | more than once";
 
     fn parsed(program: Program, line: &str) -> Result<Invocation> {

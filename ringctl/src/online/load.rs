@@ -1,7 +1,6 @@
 //! Merges the members' load measurements into tables and JSON for `top` and the doctor. Every name that a member sends
 //! is escaped.
 
-use crate::columns::align;
 use crate::online::failure::{Failure, Result};
 use crate::table::size;
 use ringd_client::Method;
@@ -207,16 +206,6 @@ impl LoadReport {
         )
     }
 
-    /// The report as text, with at most `limit` rows in each table.
-    pub(crate) fn text(&self, order: SortOrder, limit: usize) -> String {
-        let mut text = format!("{}\n", self.summary());
-        for mut table in self.tables(order) {
-            table.truncate(limit.saturating_add(1));
-            text += &format!("\n{}\n", align(&table, None).join("\n"));
-        }
-        text
-    }
-
     /// The report with all rows. The figures are totals over the duration.
     pub(crate) fn json(&self, order: SortOrder) -> Value {
         let rows = |name: &str, table: fn(&LoadResponse) -> &[LoadRow]| {
@@ -299,7 +288,7 @@ fn row_json(name: &str, row: &LoadRow) -> Value {
     object
 }
 
-fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> TextTable {
+pub(crate) fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> TextTable {
     let headings = headings.iter().map(|heading| heading.to_string()).collect();
     [headings].into_iter().chain(rows).collect()
 }

@@ -1,7 +1,7 @@
 // Package recovery deletes namespaces on a real control plane, and brings them back with ringctl while the controllers
-// run. It also moves a control plane's store to a standby cluster, and runs a trial beside its etcd. It needs
-// kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is skipped without that
-// variable.
+// run. It also moves a control plane's store to a standby cluster, runs a trial beside its etcd, and limits a runaway
+// client. It needs kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is
+// skipped without that variable.
 package recovery
 
 import (

@@ -1,22 +1,25 @@
-//! `top`: shows the members' load by prefix, method and client. `online::load` builds the tables, and `screen` shows
-//! them live.
+//! `top`: shows the members' load by prefix, method and client, and the writes by key, field manager and prefix.
+//! `online::load` builds the tables of the load and `writes` those of the writes, and `screen` shows them live.
 
+mod flow_schema;
+mod measurement;
+mod sample;
 mod screen;
+mod writer;
+mod writes;
 
 use super::endpoint::select_endpoints;
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use crate::online::load::{LOAD, LoadReport, SortOrder};
-use crate::online::{go, readiness, terminal};
-use ringd_client::{Client, Code};
+use crate::online::load::SortOrder;
+use crate::online::{go, terminal};
+use flow_schema::ApiClient;
+use measurement::MonitoredMembers;
 use ringd_keys::PREFIX_DEPTH_MAX;
 use ringd_log_core::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
-use ringd_proto::ringdpb::{LoadRequest, LoadResponse};
+use ringd_proto::ringdpb::LoadRequest;
 use std::io::{IsTerminal, stdin, stdout};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OnceCell;
 
 const ROWS_DEFAULT: u64 = 10;
 
@@ -43,6 +46,12 @@ pub(crate) struct Top {
     /// Maximum rows per table in the text output of --once (default 10)
     #[arg(long)]
     limit: Option<u64>,
+    /// Instead of the tables, print a Kubernetes FlowSchema that slows the writes of this field manager
+    #[arg(long)]
+    flow_schema: Option<String>,
+    /// The user as whom that field manager calls the apiserver, such as system:serviceaccount:NAMESPACE:NAME
+    #[arg(long)]
+    apiserver_user: Option<String>,
 }
 
 impl Top {
@@ -51,14 +60,16 @@ impl Top {
         let (is_json, request) = (invocation.is_json()?, self.request()?);
         let order = SortOrder::ALL.into_iter().find(|order| order.name() == self.sort);
         let order = order.ok_or_else(|| Failure::bad_arguments("--sort must be calls, bytes or latency"))?;
+        let api_client = self.flow_schema.as_deref().zip(self.apiserver_user.as_deref());
+        let api_client = api_client
+            .map(|(manager, user)| ApiClient::new(manager, user))
+            .transpose()?;
         let (connector, _) = invocation.connector()?;
-        let endpoints = select_endpoints(&connector, self.cluster).await?;
-        let members = MonitoredMembers(
-            endpoints
-                .iter()
-                .map(|endpoint| MonitoredMember::new(&connector, endpoint))
-                .collect(),
-        );
+        let members = MonitoredMembers::new(&connector, &select_endpoints(&connector, self.cluster).await?);
+        if let Some(api_client) = api_client {
+            let writes = members.measure(request).await.into_writes()?;
+            return terminal::write(api_client.flow_schema(&writes)?);
+        }
         if !self.once && !is_json && stdin().is_terminal() && stdout().is_terminal() {
             if self.limit.is_some() {
                 return Err(Failure::bad_arguments("--limit needs --once"));
@@ -66,13 +77,13 @@ impl Top {
             return screen::run(&members, request, order).await;
         }
         let report = members.measure(request).await;
-        if report.has_responses() {
+        if report.load.has_responses() {
             terminal::write(match is_json {
                 true => format!("{}\n", report.json(order)),
                 false => report.text(order, self.limit.unwrap_or(ROWS_DEFAULT) as usize),
             })?;
         }
-        report.check()
+        report.load.check()
     }
 
     fn request(&self) -> Result<LoadRequest> {
@@ -90,60 +101,5 @@ impl Top {
             depth: self.depth as u32,
             by_port: self.ports,
         })
-    }
-}
-
-/// An endpoint that `top` measures. It is connected by the first measurement that reaches it.
-struct MonitoredMember {
-    endpoint: String,
-    connector: Connector,
-    client: OnceCell<Client>,
-}
-
-impl MonitoredMember {
-    fn new(connector: &Connector, endpoint: &str) -> Arc<MonitoredMember> {
-        Arc::new(MonitoredMember {
-            endpoint: endpoint.to_string(),
-            connector: connector.to(endpoint),
-            client: OnceCell::new(),
-        })
-    }
-
-    async fn measure(self: Arc<MonitoredMember>, request: LoadRequest) -> Result<LoadResponse> {
-        let client = self.client.get_or_try_init(|| self.connector.connect_quietly()).await?;
-        let timeout = Duration::from_millis(request.duration_ms.into()) + self.connector.globals.command_timeout;
-        let client = client.with_timeout(timeout);
-        // Unlike in other commands, a timeout is not logged, because a log line would garble `top`'s screen.
-        let error = match client.unary(LOAD, &request).await {
-            Ok(response) => return Ok(response),
-            Err(error) => error,
-        };
-        if error.code() == Code::DeadlineExceeded
-            && let Some(cause) = readiness::explain(&self.endpoint, &self.connector.tls).await
-        {
-            return Err(Failure::error(cause));
-        }
-        Err(match error.status() {
-            Some(status) if error.code() != Code::Unimplemented => Failure::error(status.message()),
-            _ => call_failure(error, "it does not account for its load"),
-        })
-    }
-}
-
-struct MonitoredMembers(Vec<Arc<MonitoredMember>>);
-
-impl MonitoredMembers {
-    /// Measures the request load of all members concurrently.
-    async fn measure(&self, request: LoadRequest) -> LoadReport {
-        let spawn = |member: &Arc<MonitoredMember>| tokio::spawn(member.clone().measure(request));
-        let tasks: Vec<_> = self.0.iter().map(spawn).collect();
-        let mut report = LoadReport::new(request);
-        for (member, task) in self.0.iter().zip(tasks) {
-            let result = task
-                .await
-                .unwrap_or_else(|error| Err(Failure::error(error.to_string())));
-            report.add(&member.endpoint, result);
-        }
-        report
     }
 }

@@ -1,9 +1,9 @@
 //! The full-screen, continuously updated display of `top`.
 
-use super::MonitoredMembers;
+use super::measurement::{Measurement, MonitoredMembers};
 use crate::columns::align;
 use crate::online::failure::{Failure, Result, exit};
-use crate::online::load::{LoadReport, SortOrder, TextTable};
+use crate::online::load::{SortOrder, TextTable};
 use crate::online::terminal::StopSignals;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
@@ -23,7 +23,7 @@ const EVENTS_MAX: usize = 16;
 
 /// The state of the `top` display: the latest load measurement, and the user's display settings.
 struct Screen {
-    report: Option<LoadReport>,
+    report: Option<Measurement>,
     request: LoadRequest,
     order: SortOrder,
     /// The index of the table that fills the whole screen, if any.
@@ -77,8 +77,8 @@ impl Screen {
             terminal.draw(|frame| self.draw(frame)).map_err(terminal_failure)?;
             tokio::select! {
                 report = &mut measurement => {
-                    if self.report.is_none() && !report.has_responses() {
-                        return report.check();
+                    if self.report.is_none() && !report.load.has_responses() {
+                        return report.load.check();
                     }
                     self.report = Some(report);
                     measurement.set(measure(self.request));
@@ -100,7 +100,7 @@ impl Screen {
             KeyCode::Char('s') => self.order = SortOrder::ALL[(self.order as usize + 1) % SortOrder::ALL.len()],
             KeyCode::Char('+') => self.request.depth = (self.request.depth + 1).min(PREFIX_DEPTH_MAX as u32),
             KeyCode::Char('-') => self.request.depth = (self.request.depth - 1).max(1),
-            KeyCode::Char(digit @ '1'..='5') => {
+            KeyCode::Char(digit @ '1'..='8') => {
                 let table = Some(digit as usize - '1' as usize);
                 self.zoomed = table.filter(|_| table != self.zoomed);
             }
@@ -113,14 +113,15 @@ impl Screen {
     fn draw(&self, frame: &mut Frame) {
         let [body, footer] = Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
         let (order, depth) = (self.order.name(), self.request.depth);
-        let keys = format!("q quit   s sort: {order}   +/- depth: {depth}   1-5 one table   0 all tables");
+        let keys = format!("q quit   s sort: {order}   +/- depth: {depth}   1-8 one table   0 all tables");
         frame.render_widget(Line::from(keys).dim(), footer);
         let Some(report) = &self.report else {
             return frame.render_widget(Line::from("Measuring…"), body);
         };
-        let mut lines = vec![Line::from(report.summary()).bold()];
-        lines.extend(report.errors.iter().map(|error| Line::from(error.as_str()).red()));
-        let mut tables = Vec::from(report.tables(self.order));
+        let mut lines = vec![Line::from(report.load.summary()).bold()];
+        let errors = report.load.errors.iter().chain(&report.writes.error);
+        lines.extend(errors.map(|error| Line::from(error.as_str()).red()));
+        let mut tables = report.tables(self.order);
         if let Some(zoomed) = self.zoomed {
             tables = vec![tables.swap_remove(zoomed)];
         }

@@ -68,7 +68,7 @@ fn wal_moves_off_a_slow_disk() {
 }
 
 #[test]
-fn rate_limit_is_set_and_raised() {
+fn flow_schema_is_printed_and_rate_limit_is_set_and_raised() {
     rehearse("overload");
 }
 

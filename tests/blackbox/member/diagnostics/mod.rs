@@ -6,6 +6,7 @@ mod audit_refusals;
 mod flows;
 mod request_logs;
 mod top;
+mod top_writes;
 mod usage;
 
 use serde_json::Value;
