@@ -168,7 +168,7 @@ impl StoredKeys {
         })
     }
 
-    /// Like [`Self::of_file`], with the history that a restore of `point` would have.
+    /// Like [`Self::of_file`], with the history from the last full backup before `point`.
     pub(super) async fn of_backup(
         backup: &SourceBackup,
         point: RestorePoint,
@@ -199,12 +199,14 @@ impl StoredKeys {
         let index = builder.finish()?;
         drop(progress);
         print_warnings(&restored);
+        // That is the revision of the full backup, because only the segments after it record times.
+        let first_restorable = restored.revision.min(first_timed.get() - 1);
         Ok(StoredKeys {
             index,
             revision: restored.revision,
-            compact_revision: restored.compact_revision.max(0),
-            // That is the revision of the full backup, because only the segments after it record times.
-            first_restorable: restored.revision.min(first_timed.get() - 1),
+            // The segments keep every revision, even those that the cluster has compacted since.
+            compact_revision: restored.compact_revision.min(first_restorable).max(0),
+            first_restorable,
             file: None,
             values,
         })
