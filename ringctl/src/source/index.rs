@@ -8,6 +8,7 @@ use super::spool::{self, Spool};
 use crate::online::failure::{Failure, Result};
 use prost::Message;
 use ringd_client::Bytes;
+use ringd_state_machine::mvcc::usage::KeyVersionSizes;
 use ringd_wire_format::bounded;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -52,6 +53,16 @@ pub(crate) struct IndexEntry {
     /// A small value, if all values are to be read.
     #[prost(bytes = "bytes", optional, tag = "16")]
     pub value: Option<Bytes>,
+}
+
+impl IndexEntry {
+    pub(crate) fn sizes(&self) -> KeyVersionSizes {
+        KeyVersionSizes {
+            value_bytes: self.value_bytes as usize,
+            stored_value_bytes: self.stored_value_bytes as usize,
+            live_version: self.is_live.then_some(self.version),
+        }
+    }
 }
 
 /// By key, and then the newest first.

@@ -24,7 +24,7 @@ pub(crate) use limits::PAGE_BYTES;
 pub(crate) use merge::{Merge, Merged, SortedKeys};
 pub(crate) use pattern::{Prefix, overlaps, prefix_to_delete};
 pub(crate) use revert_command::RevertCommand;
-pub(crate) use scan::{Child, Scan};
+pub(crate) use scan::{Child, Scan, level_end};
 pub(crate) use spool::Spool;
 pub(crate) use stored::{Detail, StoredKeys};
 pub(crate) use stream::{KeyState, KeyStream};

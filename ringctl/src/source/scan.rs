@@ -42,6 +42,13 @@ pub(crate) struct Child {
     pub version: i64,
 }
 
+/// The length of the prefix of `key` that is one level below `prefix`; `None` for a key directly in `prefix`. As in
+/// `usage`, a separator at the very beginning is no level.
+pub(crate) fn level_end(key: &[u8], prefix: &[u8], separator: u8) -> Option<usize> {
+    let at = (prefix.len().max(1)..key.len()).find(|at| key[*at] == separator)?;
+    Some(at + 1)
+}
+
 /// Reads values from a server without disturbing it. Pages have about the same size in bytes, and each is followed by
 /// a pause as long as the server took, which leaves that at least half of its time.
 pub(crate) struct ValuePages {
@@ -153,14 +160,12 @@ impl<'a> Scan<'a> {
 
     /// Like [`Self::keys`], for one level. The keys of a large prefix are only counted.
     pub(crate) async fn children(&mut self, separator: u8) -> Result<Vec<Child>> {
-        // As in `usage`, a separator at the very beginning is no level.
-        let start = self.prefix.len().max(1);
         let mut children = Vec::<Child>::new();
         let is_first_page = self.position.as_ref() == Some(&self.prefix);
         let page = self.keys().await?;
         for pair in &page {
-            let end = (start..pair.key.len()).find(|at| pair.key[*at] == separator);
-            let name = end.map_or(pair.key.clone(), |end| pair.key.slice(..=end));
+            let end = level_end(&pair.key, &self.prefix, separator);
+            let name = pair.key.slice(..end.unwrap_or(pair.key.len()));
             match children.last_mut() {
                 Some(last) if last.name == name => last.keys = last.keys.map(|keys| keys + 1),
                 _ => children.push(Child {

@@ -14,7 +14,7 @@ use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
 use ringd_proto::ringdpb::{UsageRequest, UsageResponse};
 use ringd_state_machine::mvcc::revision::Revision;
-use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
+use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use std::cell::Cell;
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -326,17 +326,12 @@ impl StoredKeys {
         let _progress = Activity::timed("summing");
         for entry in self.index.entries() {
             let entry = entry?;
-            let sizes = KeyVersionSizes {
-                value_bytes: entry.value_bytes as usize,
-                stored_value_bytes: entry.stored_value_bytes as usize,
-                live_version: entry.is_live.then_some(entry.version),
-            };
             let totals = if is_selected(&entry.key) {
                 &mut tally
             } else {
                 &mut others
             };
-            totals.add(&entry.key, sizes);
+            totals.add(&entry.key, entry.sizes());
         }
         let mut response = tally.finish();
         response.stored_bytes += others.finish().stored_bytes;

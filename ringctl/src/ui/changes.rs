@@ -7,12 +7,14 @@ use super::limits::{LISTED_MAX, LISTING_TIME};
 use super::query::Query;
 use super::versions;
 use crate::online::failure::{COMPACTED, Failure, Result};
-use crate::source::RevertCommand;
-use crate::source::{Keyspace, Lookup, Merge, Merged, Scan, SortedKeys, StoredKeys, revisions};
-use ringd_client::Bytes;
+use crate::source::{
+    Keyspace, Lookup, Merge, Merged, RevertCommand, Scan, SortedKeys, StoredKeys, level_end, revisions,
+};
 use ringd_client::proto::KeyValue;
+use ringd_client::{Bytes, prefix_end};
 use ringd_keys::printable;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -27,55 +29,85 @@ pub(crate) struct Against {
     pub revision: i64,
 }
 
-/// The earlier state, and the command that goes back to it.
-pub(crate) struct Baseline<'a> {
-    keyspace: &'a Keyspace,
-    revision: i64,
-    command: RevertCommand,
-}
-
-impl<'a> Baseline<'a> {
-    pub(super) fn new(
-        keyspace: &'a Keyspace,
-        against: Option<&'a Against>,
-        command: RevertCommand,
-        query: Query,
-    ) -> Result<Baseline<'a>> {
-        if query.has("against") {
-            let against = against.ok_or_else(|| Failure::bad_arguments("ringctl ui was started without --against"))?;
-            return Ok(Baseline {
-                keyspace: &against.keyspace,
-                revision: against.revision,
-                command: RevertCommand::from_file(command.target, &against.path),
-            });
-        }
-        let revision = query.number("since")?;
-        let problem = match keyspace {
-            _ if revision == 0 => "revisions start at 1".to_string(),
-            Keyspace::Stored(stored) if revision < stored.compact_revision => COMPACTED.to_string(),
-            Keyspace::Stored(stored) if revision > stored.revision => {
-                format!("revision {revision} is in the source's future")
-            }
-            _ => {
-                return Ok(Baseline {
-                    keyspace,
-                    revision,
-                    command,
-                });
-            }
-        };
-        Err(Failure::bad_arguments(problem))
+impl Against {
+    pub(super) fn describe(&self) -> Value {
+        let name = self.path.file_name().unwrap_or(self.path.as_os_str());
+        json!({"name": printable(name.as_encoded_bytes()), "revision": self.revision.to_string()})
     }
 }
 
-/// The states that the keys of a prefix can be compared with.
-pub(super) async fn baselines(keyspace: &Keyspace, against: Option<&Against>, query: Query<'_>) -> Result<Value> {
+/// The earlier state.
+pub(crate) struct Baseline<'a> {
+    source: &'a Keyspace,
+    revision: i64,
+    /// A cluster's keyspace has its own revision.
+    pinned: Option<Keyspace>,
+}
+
+impl<'a> Baseline<'a> {
+    pub(super) fn new(keyspace: &'a Keyspace, against: Option<&'a Against>, query: Query) -> Result<Baseline<'a>> {
+        if let Some(against) = against {
+            return Ok(Baseline {
+                source: &against.keyspace,
+                revision: against.revision,
+                pinned: None,
+            });
+        }
+        let revision = query.number("since")?;
+        let pinned = match keyspace {
+            _ if revision == 0 => return Err(Failure::bad_arguments("revisions start at 1")),
+            Keyspace::Stored(stored) if revision < stored.compact_revision => {
+                return Err(Failure::bad_arguments(COMPACTED));
+            }
+            Keyspace::Stored(stored) if revision > stored.revision => {
+                let message = format!("revision {revision} is in the source's future");
+                return Err(Failure::bad_arguments(message));
+            }
+            Keyspace::Stored(_) => None,
+            Keyspace::Cluster { client, .. } => Some(Keyspace::Cluster {
+                client: client.clone(),
+                revision,
+                serializable: false,
+            }),
+        };
+        Ok(Baseline {
+            source: keyspace,
+            revision,
+            pinned,
+        })
+    }
+
+    fn pages(&self, prefix: &Bytes, from: &Bytes) -> Pages<'_> {
+        Pages::new(self.pinned.as_ref().unwrap_or(self.source), self.revision, prefix, from)
+    }
+
+    /// One page of the names directly below `prefix`, each with whether it is a prefix, and where the next page begins.
+    pub(super) async fn level(&self, prefix: &Bytes, from: &Bytes) -> Result<(BTreeMap<Bytes, bool>, Option<Bytes>)> {
+        let began = Instant::now();
+        let mut pages = self.pages(prefix, from);
+        let mut names = BTreeMap::new();
+        let name_of = |key: &Bytes| key.slice(..level_end(key, prefix, b'/').unwrap_or(key.len()));
+        while let Some(next) = pages.position().map(name_of) {
+            if next > from && (names.len() > LISTED_MAX || began.elapsed() >= LISTING_TIME) {
+                return Ok((names, Some(next)));
+            }
+            for pair in pages.read().await? {
+                names.insert(name_of(&pair.key), level_end(&pair.key, prefix, b'/').is_some());
+            }
+            if let Some((last, true)) = names.last_key_value()
+                && pages.position().is_some_and(|position| position.starts_with(last))
+            {
+                pages = self.pages(prefix, &prefix_end(last));
+            }
+        }
+        Ok((names, None))
+    }
+}
+
+/// The revisions that the keys of a prefix can be compared with.
+pub(super) async fn baselines(keyspace: &Keyspace, query: Query<'_>) -> Result<Value> {
     let readable = revisions::readable(keyspace, &query.bytes("prefix").unwrap_or_default()).await?;
-    let against = against.map(|against| {
-        let name = against.path.file_name().unwrap_or(against.path.as_os_str());
-        json!({"name": printable(name.as_encoded_bytes()), "revision": against.revision.to_string()})
-    });
-    Ok(json!({"oldest": readable.start().to_string(), "current": readable.end().to_string(), "against": against}))
+    Ok(json!({"oldest": readable.start().to_string(), "current": readable.end().to_string()}))
 }
 
 fn key_of(merged: &Merged<KeyValue>) -> &Bytes {
@@ -83,16 +115,15 @@ fn key_of(merged: &Merged<KeyValue>) -> &Bytes {
     &pair.key
 }
 
-fn describe(merged: &Merged<KeyValue>) -> Option<Value> {
+/// The kind of a key's change, and the revision of its last put.
+fn classify(merged: &Merged<KeyValue>) -> Option<(&'static str, Option<i64>)> {
     let revisions = |pair: &KeyValue| (pair.create_revision, pair.mod_revision, pair.version);
-    let (kind, revision) = match merged {
-        Merged::Both(old, new) if revisions(old) == revisions(new) => return None,
-        Merged::Both(_, new) => ("update", Some(new.mod_revision)),
-        Merged::OnlySecond(new) => ("create", Some(new.mod_revision)),
-        Merged::OnlyFirst(_) => ("delete", None),
-    };
-    let revision = revision.map(|revision| revision.to_string());
-    Some(json!({"kind": kind, "name": printable(key_of(merged)), "revision": revision}))
+    match merged {
+        Merged::Both(old, new) if revisions(old) == revisions(new) => None,
+        Merged::Both(_, new) => Some(("update", Some(new.mod_revision))),
+        Merged::OnlySecond(new) => Some(("create", Some(new.mod_revision))),
+        Merged::OnlyFirst(_) => Some(("delete", None)),
+    }
 }
 
 /// The keys of one state, without their values.
@@ -114,21 +145,48 @@ struct StoredPages<'a> {
     position: Option<Bytes>,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> Pages<'a> {
     /// A cluster's keyspace has its own revision.
-    fn new(keyspace: &'a Keyspace, revision: i64, prefix: &Bytes, from: &Bytes) -> Keys<'a> {
-        let (prefix, position) = (prefix.clone(), Some(from.clone()));
-        let pages = match keyspace {
-            Keyspace::Cluster { .. } => Pages::Cluster(Scan::new(keyspace, prefix, position)),
+    fn new(keyspace: &'a Keyspace, revision: i64, prefix: &Bytes, from: &Bytes) -> Pages<'a> {
+        let position = Some(from.max(prefix).clone());
+        match keyspace {
+            Keyspace::Cluster { .. } => Pages::Cluster(Scan::new(keyspace, prefix.clone(), position)),
             Keyspace::Stored(stored) => Pages::Stored(StoredPages {
                 stored,
                 revision,
-                prefix,
+                prefix: prefix.clone(),
                 position,
             }),
-        };
+        }
+    }
+
+    fn position(&self) -> Option<&Bytes> {
+        match self {
+            Pages::Cluster(scan) => scan.position.as_ref(),
+            Pages::Stored(pages) => pages.position.as_ref(),
+        }
+    }
+
+    async fn read(&mut self) -> Result<Vec<KeyValue>> {
+        match self {
+            Pages::Cluster(scan) => {
+                let began = Instant::now();
+                let page = scan.keys().await?;
+                // This leaves the server at least half of its time.
+                sleep(began.elapsed()).await;
+                Ok(page)
+            }
+            Pages::Stored(pages) => {
+                // A file is read without waiting, which would keep the page's other requests out.
+                yield_now().await;
+                pages.read()
+            }
+        }
+    }
+
+    fn into_keys(self) -> Keys<'a> {
         Keys {
-            pages,
+            pages: self,
             unread: Vec::new().into_iter(),
         }
     }
@@ -142,25 +200,10 @@ impl SortedKeys for Keys<'_> {
     }
 
     async fn next(&mut self) -> Result<Option<KeyValue>> {
-        loop {
-            if let Some(pair) = self.unread.next() {
-                return Ok(Some(pair));
-            }
-            match &mut self.pages {
-                Pages::Cluster(scan) if scan.position.is_some() => {
-                    let began = Instant::now();
-                    self.unread = scan.keys().await?.into_iter();
-                    // This leaves the server at least half of its time.
-                    sleep(began.elapsed()).await;
-                }
-                Pages::Stored(pages) if pages.position.is_some() => {
-                    self.unread = pages.read()?.into_iter();
-                    // A file is read without waiting, which would keep the page's other requests out.
-                    yield_now().await;
-                }
-                _ => return Ok(None),
-            }
+        while self.unread.len() == 0 && self.pages.position().is_some() {
+            self.unread = self.pages.read().await?.into_iter();
         }
+        Ok(self.unread.next())
     }
 }
 
@@ -193,23 +236,22 @@ impl StoredPages<'_> {
     }
 }
 
-/// One page of changed keys. It may be empty although there are more.
-pub(super) async fn list(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Query<'_>) -> Result<Value> {
+/// One page of the changed keys, or of those of one `kind`. It may be empty although there are more. Its counts cover
+/// every kind, as its command does.
+pub(super) async fn list(
+    keyspace: &Keyspace,
+    baseline: &Baseline<'_>,
+    command: &RevertCommand,
+    query: Query<'_>,
+) -> Result<Value> {
     let prefix = query.bytes("prefix").unwrap_or_default();
-    let from = query.bytes("from").unwrap_or_default().max(prefix.clone());
-    let pinned = match baseline.keyspace {
-        Keyspace::Cluster { client, .. } => Some(Keyspace::Cluster {
-            client: client.clone(),
-            revision: baseline.revision,
-            serializable: false,
-        }),
-        Keyspace::Stored(_) => None,
-    };
-    let earlier = pinned.as_ref().unwrap_or(baseline.keyspace);
+    let from = query.bytes("from").unwrap_or_default();
+    let wanted = query.text("kind");
     let mut merge = Merge::new(
-        Keys::new(earlier, baseline.revision, &prefix, &from),
-        Keys::new(keyspace, i64::MAX, &prefix, &from),
+        baseline.pages(&prefix, &from).into_keys(),
+        Pages::new(keyspace, i64::MAX, &prefix, &from).into_keys(),
     );
+    let mut counts = BTreeMap::<&str, usize>::new();
     let began = Instant::now();
     let mut entries = Vec::new();
     let mut compared = 0;
@@ -219,26 +261,41 @@ pub(super) async fn list(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Qu
             next = Some(printable(key_of(&merged)));
             break;
         }
-        entries.extend(describe(&merged));
         compared += 1;
+        let Some((kind, revision)) = classify(&merged) else {
+            continue;
+        };
+        *counts.entry(kind).or_default() += 1;
+        if wanted.as_ref().is_none_or(|wanted| wanted == kind) {
+            let revision = revision.map(|revision| revision.to_string());
+            entries.push(json!({"kind": kind, "name": printable(key_of(&merged)), "revision": revision}));
+        }
     }
     // The first revision has no keys, so going back to it would only delete them all.
-    let revert = (baseline.command.of_prefix(&prefix, baseline.revision)).filter(|_| baseline.revision > 1);
-    Ok(json!({"entries": entries, "next": next, "compared": compared, "revert": revert}))
+    let revert = (command.of_prefix(&prefix, baseline.revision)).filter(|_| baseline.revision > 1);
+    Ok(json!({"entries": entries, "next": next, "compared": compared, "counts": counts, "revert": revert}))
 }
 
-/// The diff of one key, and the command that restores it.
-pub(super) async fn of_key(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Query<'_>) -> Result<Value> {
+/// The diff of one key, and the command that undoes its change.
+pub(super) async fn of_key(
+    keyspace: &Keyspace,
+    baseline: &Baseline<'_>,
+    command: &RevertCommand,
+    query: Query<'_>,
+) -> Result<Value> {
     let key = query.key()?;
     let pair_at = async |keyspace: &Keyspace, revision| match keyspace.version_at(&key, revision).await? {
         Lookup::Found(version) => Ok((!version.is_deletion).then_some(version.pair)),
         Lookup::Absent => Ok(None),
         Lookup::Compacted => Err(Failure::error(COMPACTED)),
     };
-    let old = pair_at(baseline.keyspace, baseline.revision).await?;
+    let old = pair_at(baseline.source, baseline.revision).await?;
     let new = pair_at(keyspace, 0).await?;
     let has_lease = old.iter().chain(&new).any(|pair| pair.lease != 0);
-    let mut response = json!({"revert": baseline.command.of_key(&key, baseline.revision, has_lease)});
+    let mut response = json!({
+        "revert": command.of_key(&key, baseline.revision, has_lease),
+        "revert_deletes": old.is_none(),
+    });
     versions::add_diff(&mut response, [old.as_ref(), new.as_ref()], query);
     Ok(response)
 }
@@ -253,10 +310,10 @@ mod tests {
             mod_revision,
             ..KeyValue::default()
         };
-        let kind = |merged| describe(&merged).map(|change| change["kind"].clone());
+        let kind = |merged| classify(&merged).map(|(kind, _)| kind);
         assert_eq!(kind(Merged::Both(pair(2), pair(2))), None);
-        assert_eq!(kind(Merged::Both(pair(2), pair(3))), Some(json!("update")));
-        assert_eq!(kind(Merged::OnlyFirst(pair(2))), Some(json!("delete")));
-        assert_eq!(kind(Merged::OnlySecond(pair(2))), Some(json!("create")));
+        assert_eq!(kind(Merged::Both(pair(2), pair(3))), Some("update"));
+        assert_eq!(kind(Merged::OnlyFirst(pair(2))), Some("delete"));
+        assert_eq!(kind(Merged::OnlySecond(pair(2))), Some("create"));
     }
 }

@@ -1,5 +1,6 @@
 //! Lists, searches and watches the keys of a prefix. A response with `next` is continued by passing that as `from`.
 
+use super::changes::Baseline;
 use super::limits::{CHANGES_MAX, LISTED_MAX, LISTING_TIME};
 use super::query::Query;
 use crate::online::failure::{Failure, Result};
@@ -32,19 +33,40 @@ fn page(mut children: Vec<Child>, position: Option<Bytes>) -> Value {
             "keys": child.keys,
             "revision": child.revision.to_string(),
             "version": child.version,
+            "is_deleted": child.revision == 0,
         })
     };
     json!({"entries": Vec::from_iter(children.iter().map(entry)), "next": next.map(|next| printable(&next))})
 }
 
-pub(super) async fn list(keyspace: &Keyspace, query: Query<'_>) -> Result<Value> {
+/// One page of a level. With a baseline, it also has the keys and prefixes that have been deleted since then.
+pub(super) async fn list(keyspace: &Keyspace, baseline: Option<&Baseline<'_>>, query: Query<'_>) -> Result<Value> {
     let mut scan = scan(keyspace, query);
     let began = Instant::now();
     let mut children = scan.children(b'/').await?;
     while scan.position.is_some() && children.len() <= LISTED_MAX && began.elapsed() < LISTING_TIME {
         children.extend(scan.children(b'/').await?);
     }
-    Ok(page(children, scan.position))
+    let Some(baseline) = baseline else {
+        return Ok(page(children, scan.position));
+    };
+    let [prefix, from] = ["prefix", "from"].map(|name| query.bytes(name).unwrap_or_default());
+    let (mut deleted, earlier_position) = baseline.level(&prefix, &from).await?;
+    for child in &children {
+        deleted.remove(&child.name);
+    }
+    // No key has the revision 0, so that marks them.
+    children.extend(deleted.into_iter().map(|(name, is_prefix)| Child {
+        name,
+        keys: is_prefix.then_some(0),
+        revision: 0,
+        version: 0,
+    }));
+    children.sort_by(|one, other| one.name.cmp(&other.name));
+    // Beyond the shorter of the two listings, it is not known yet which names both states have.
+    let position = scan.position.into_iter().chain(earlier_position).min();
+    children.retain(|child| position.as_ref().is_none_or(|position| child.name < position));
+    Ok(page(children, position))
 }
 
 /// Finds the keys that contain a text, in any ASCII letter case.

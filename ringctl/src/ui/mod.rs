@@ -1,14 +1,17 @@
 //! `ui`: a read-only page for a cluster or another source.
 //!
-//! `server` admits requests and serves `assets`. The scripts there call `keys`, `versions` and `changes`, which
-//! answer in JSON, and `overview`, which answers in the HTML of the doctor's bundle. Nothing here writes to a source.
+//! `server` admits requests and serves `assets`. The scripts there call `keys`, `space`, `versions` and `changes`,
+//! which answer in JSON, and `overview`, which answers in the HTML of the doctor's bundle. Nothing here writes to a
+//! source.
 
 mod changes;
+mod excerpt;
 mod keys;
 mod limits;
 mod overview;
 mod query;
 mod server;
+mod space;
 mod versions;
 
 use crate::doctor::ExaminationFlags;
@@ -26,7 +29,6 @@ use server::Site;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use tokio::net::TcpListener;
-use tokio::task::LocalSet;
 
 #[derive(clap::Args)]
 pub(crate) struct Ui {
@@ -60,9 +62,8 @@ impl Ui {
         let mut signals = StopSignals::install()?;
         terminal::write_line(format!("http://{address}/{}/", site.token))?;
         stderr_line!("Open this address in a browser, and keep it to yourself. Press Ctrl-C to stop.");
-        let tasks = LocalSet::new();
         tokio::select! {
-            () = tasks.run_until(site.serve(listener)) => {}
+            () = site.serve(listener) => {}
             () = signals.received() => {}
         }
         Ok(())
@@ -82,7 +83,7 @@ impl Ui {
         }))
     }
 
-    async fn open(&self, invocation: &Invocation) -> Result<(Keyspace, Overview)> {
+    async fn open(&self, invocation: &Invocation) -> Result<(Keyspace, Overview<'_>)> {
         let point = self.source.point.parse()?;
         let Some(source) = self.source.open_stored(invocation)? else {
             // The page must also open while the cluster is down, or cannot log anybody in.

@@ -15,33 +15,37 @@ use std::time::Duration;
 const USAGE_DEPTH: u32 = 2;
 const RANKED_KEYS: u32 = 10;
 
-pub(crate) struct Overview {
+pub(crate) struct Overview<'a> {
     name: String,
-    content: Content,
+    content: Content<'a>,
 }
 
-enum Content {
-    Cluster(Box<Dashboard>),
-    /// A file or a backup does not change, so its page is made once.
-    Stored {
-        revision: i64,
-        html: String,
+enum Content<'a> {
+    Cluster {
+        dashboard: Box<Dashboard>,
+        /// Makes a dashboard that has measured nothing yet.
+        new_dashboard: Box<dyn Fn() -> Result<Dashboard> + 'a>,
     },
+    /// A file or a backup does not change, so its page is made once.
+    Stored { revision: i64, html: String },
 }
 
-impl Overview {
+impl<'a> Overview<'a> {
     pub(super) fn of_cluster(
         connector: Connector,
-        flags: &ExaminationFlags,
+        flags: &'a ExaminationFlags,
         timeout: Option<Duration>,
-    ) -> Result<Overview> {
-        Ok(Overview {
-            name: connector.endpoints.join(", "),
-            content: Content::Cluster(Box::new(Dashboard::new(connector, flags, timeout)?)),
-        })
+    ) -> Result<Self> {
+        let name = connector.endpoints.join(", ");
+        let new_dashboard = Box::new(move || Dashboard::new(connector.clone(), flags, timeout));
+        let content = Content::Cluster {
+            dashboard: Box::new(new_dashboard()?),
+            new_dashboard,
+        };
+        Ok(Overview { name, content })
     }
 
-    pub(super) fn of_stored(name: String, keyspace: &Keyspace) -> Result<Overview> {
+    pub(super) fn of_stored(name: String, keyspace: &Keyspace) -> Result<Self> {
         let Keyspace::Stored(stored) = keyspace else {
             return Err(Failure::error("the source is a cluster"));
         };
@@ -74,7 +78,7 @@ impl Overview {
 
     pub(super) fn source(&self) -> Value {
         let revision = match &self.content {
-            Content::Cluster(_) => None,
+            Content::Cluster { .. } => None,
             Content::Stored { revision, .. } => Some(revision.to_string()),
         };
         json!({"name": printable(self.name.as_bytes()), "is_live": revision.is_none(), "revision": revision})
@@ -82,7 +86,7 @@ impl Overview {
 
     pub(super) async fn obstacles(&self) -> Result<Vec<String>> {
         match &self.content {
-            Content::Cluster(dashboard) => dashboard.obstacles().await,
+            Content::Cluster { dashboard, .. } => dashboard.obstacles().await,
             Content::Stored { .. } => Ok(Vec::new()),
         }
     }
@@ -91,11 +95,14 @@ impl Overview {
     pub(super) async fn part(&self, name: &str, is_asked: bool) -> Result<Value> {
         match (&self.content, name) {
             (Content::Stored { html, .. }, _) => Ok(json!({"stored": html})),
-            (Content::Cluster(dashboard), "members") => dashboard.members().await,
-            (Content::Cluster(dashboard), "load") => dashboard.load(is_asked).await,
-            (Content::Cluster(dashboard), "findings") => dashboard.findings().await,
-            (Content::Cluster(dashboard), "space") => Ok(json!({"space": dashboard.space(is_asked).await?})),
-            (Content::Cluster(_), _) => Err(Failure::bad_arguments("the overview has no such part")),
+            (Content::Cluster { dashboard, .. }, "members") => dashboard.members().await,
+            (Content::Cluster { dashboard, .. }, "load") => dashboard.load(is_asked).await,
+            (Content::Cluster { dashboard, .. }, "findings") => dashboard.findings().await,
+            // A dashboard keeps its measurement, which would contradict the members' present state.
+            (Content::Cluster { new_dashboard, .. }, "space") => {
+                Ok(json!({"space": new_dashboard()?.space(is_asked).await?}))
+            }
+            (Content::Cluster { .. }, _) => Err(Failure::bad_arguments("the overview has no such part")),
         }
     }
 }

@@ -9,11 +9,10 @@ use super::keys::{self, LiveChanges};
 use super::limits::CONNECTIONS_MAX;
 use super::overview::Overview;
 use super::query::Query;
-use super::versions;
+use super::{space, versions};
 use crate::doctor::STYLE;
 use crate::online::failure::{Failure, FailureKind, Result, exit};
-use crate::source::Keyspace;
-use crate::source::RevertCommand;
+use crate::source::{Keyspace, RevertCommand};
 use futures_util::stream::{self, LocalBoxStream, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
@@ -25,11 +24,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use ringd_client::Bytes;
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::net::{TcpListener, TcpStream};
 
 /// The random bytes of the token that admits a browser to the page.
 const TOKEN_BYTES: usize = 16;
@@ -41,7 +38,7 @@ type Response = hyper::Response<StreamBody<LocalBoxStream<'static, Result<Frame<
 const JSON: &str = "application/json";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
-const ASSETS: [(&str, &str, &str); 11] = [
+const ASSETS: [(&str, &str, &str); 12] = [
     ("", "text/html; charset=utf-8", include_str!("assets/index.html")),
     ("page.css", CSS, STYLE),
     ("ui.css", CSS, include_str!("assets/ui.css")),
@@ -52,6 +49,7 @@ const ASSETS: [(&str, &str, &str); 11] = [
     ("key.js", SCRIPT, include_str!("assets/key.js")),
     ("overview.js", SCRIPT, include_str!("assets/overview.js")),
     ("prefix.js", SCRIPT, include_str!("assets/prefix.js")),
+    ("space.js", SCRIPT, include_str!("assets/space.js")),
     ("tree.js", SCRIPT, include_str!("assets/tree.js")),
 ];
 const HEADERS: [(&str, &str); 5] = [
@@ -68,21 +66,21 @@ const HEADERS: [(&str, &str); 5] = [
 /// The pause after a failed accept, as for a lack of descriptors.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
-pub(crate) struct Site {
+pub(crate) struct Site<'a> {
     pub token: String,
     keyspace: Keyspace,
     against: Option<Against>,
-    overview: Overview,
+    overview: Overview<'a>,
     command: RevertCommand,
 }
 
-impl Site {
+impl<'a> Site<'a> {
     pub(super) fn new(
         keyspace: Keyspace,
         against: Option<Against>,
-        overview: Overview,
+        overview: Overview<'a>,
         command: RevertCommand,
-    ) -> Result<Site> {
+    ) -> Result<Self> {
         let mut random = [0; TOKEN_BYTES];
         aws_lc_rs::rand::fill(&mut random).map_err(|_| Failure::error("failed to make a random token"))?;
         Ok(Site {
@@ -94,30 +92,25 @@ impl Site {
         })
     }
 
-    /// Runs for ever, in a `LocalSet`.
-    pub(super) async fn serve(self, listener: TcpListener) {
-        let site = Rc::new(self);
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
-            let Ok((socket, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_DELAY).await;
-                continue;
-            };
-            let _ = socket.set_nodelay(true);
-            let site = site.clone();
-            let service = service_fn(move |request| {
-                let site = site.clone();
-                async move { Ok::<_, Infallible>(site.respond(&request).await) }
-            });
-            let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-            let connection = server.serve_connection(TokioIo::new(socket), service);
-            tokio::task::spawn_local(async move {
-                // A browser closes the connection whenever it leaves a view.
-                let _ = connection.await;
-                drop(slot);
-            });
-        }
+    /// Runs for ever.
+    pub(super) async fn serve(&self, listener: TcpListener) {
+        let accepted = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
+        let serve = |accepted: io::Result<_>| async move {
+            match accepted {
+                Ok((socket, _)) => self.serve_connection(socket).await,
+                Err(_) => tokio::time::sleep(ACCEPT_DELAY).await,
+            }
+        };
+        accepted.for_each_concurrent(CONNECTIONS_MAX, serve).await;
+    }
+
+    async fn serve_connection(&self, socket: TcpStream) {
+        let _ = socket.set_nodelay(true);
+        let service = service_fn(|request| async move { Ok::<_, Infallible>(self.respond(&request).await) });
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+        // A browser closes the connection whenever it leaves a view.
+        let _ = server.serve_connection(TokioIo::new(socket), service).await;
     }
 
     async fn respond(&self, request: &Request<Incoming>) -> Response {
@@ -158,12 +151,29 @@ impl Site {
         Ok(command)
     }
 
-    async fn baseline(&self, query: Query<'_>) -> Result<Baseline<'_>> {
-        Baseline::new(&self.keyspace, self.against.as_ref(), self.command().await?, query)
+    /// The source or, with `against`, the file of that flag, and the command that restores keys from it.
+    async fn origin(&self, query: Query<'_>) -> Result<(&Keyspace, RevertCommand)> {
+        let command = self.command().await?;
+        Ok(match self.against(query)? {
+            Some(against) => (
+                &against.keyspace,
+                RevertCommand::from_file(command.target, &against.path),
+            ),
+            None => (&self.keyspace, command),
+        })
+    }
+
+    fn against(&self, query: Query) -> Result<Option<&Against>> {
+        let missing = || Failure::bad_arguments("ringctl ui was started without --against");
+        (query.has("against").then(|| self.against.as_ref().ok_or_else(missing))).transpose()
+    }
+
+    fn baseline(&self, query: Query) -> Result<Baseline<'_>> {
+        Baseline::new(&self.keyspace, self.against(query)?, query)
     }
 
     /// Returns the path behind the token.
-    fn admit<'a>(&self, request: &'a Request<Incoming>) -> Result<&'a str, (StatusCode, &'static str)> {
+    fn admit<'r>(&self, request: &'r Request<Incoming>) -> Result<&'r str, (StatusCode, &'static str)> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let host = host.unwrap_or_default();
         // The port may be another one, behind `ssh -L`.
@@ -193,18 +203,38 @@ impl Site {
             return Ok(whole(StatusCode::OK, kind, Bytes::from_static(text.as_bytes())));
         }
         let body = match path {
-            "api/source" => self.overview.source(),
+            "api/source" => {
+                let mut source = self.overview.source();
+                source["against"] = self.against.as_ref().map(Against::describe).into();
+                source
+            }
             "api/overview" => {
                 let part = query.text("part").unwrap_or_default();
                 self.overview.part(&part, query.has("asked")).await?
             }
-            "api/list" => keys::list(&self.keyspace, query).await?,
+            "api/list" if query.has("since") || query.has("against") => {
+                keys::list(&self.keyspace, Some(&self.baseline(query)?), query).await?
+            }
+            "api/list" => keys::list(&self.keyspace, None, query).await?,
             "api/search" => keys::search(&self.keyspace, query).await?,
-            "api/value" => versions::value(&self.keyspace, &self.command().await?, query).await?,
-            "api/history" => versions::history(&self.keyspace, &self.command().await?, query).await?,
-            "api/baselines" => changes::baselines(&self.keyspace, self.against.as_ref(), query).await?,
-            "api/changes" => changes::list(&self.keyspace, &self.baseline(query).await?, query).await?,
-            "api/change" => changes::of_key(&self.keyspace, &self.baseline(query).await?, query).await?,
+            "api/space" => space::measure(&self.keyspace, query).await?,
+            "api/value" => {
+                let (keyspace, command) = self.origin(query).await?;
+                versions::value(keyspace, &command, query).await?
+            }
+            "api/history" => {
+                let (keyspace, command) = self.origin(query).await?;
+                versions::history(keyspace, &command, query).await?
+            }
+            "api/baselines" => changes::baselines(&self.keyspace, query).await?,
+            "api/changes" => {
+                let (_, command) = self.origin(query).await?;
+                changes::list(&self.keyspace, &self.baseline(query)?, &command, query).await?
+            }
+            "api/change" => {
+                let (_, command) = self.origin(query).await?;
+                changes::of_key(&self.keyspace, &self.baseline(query)?, &command, query).await?
+            }
             "api/live" => return Ok(lines(LiveChanges::open(&self.keyspace, query).await?)),
             _ => {
                 return Ok(whole(

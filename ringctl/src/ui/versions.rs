@@ -2,16 +2,16 @@
 //!
 //! Neither a key's name nor its value tells whether that is a secret. So no value or diff is sent without `reveal`.
 
-use super::limits::{DIFF_BYTES_MAX, HEX_BYTES_MAX, TEXT_BYTES_MAX, VERSIONS_MAX};
+use super::excerpt::{self, is_change, part};
+use super::limits::{HEX_BYTES_MAX, TEXT_BYTES_MAX, VERSIONS_MAX};
 use super::query::Query;
 use crate::kubernetes::diff::{ManagedFields, diff};
 use crate::kubernetes::stored::{self, StoredValue};
 use crate::kubernetes::{compression, json};
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use crate::source::RevertCommand;
 use crate::source::revisions::find_deletion;
-use crate::source::{Keyspace, Lookup, Version};
+use crate::source::{Keyspace, Lookup, RevertCommand, Version};
 use ringd_client::Bytes;
 use ringd_client::proto::KeyValue;
 use serde_json::{Value, json};
@@ -109,17 +109,6 @@ fn content(stored: &[u8], query: Query) -> Result<Value> {
     Ok(json!({"formats": formats, "format": format, "text": text, "next": next, "inflated": inflated}))
 }
 
-/// The text from `offset` on, in whole lines if possible, and the offset of the rest.
-fn part(text: &str, offset: usize, bytes_max: usize) -> (String, Option<usize>) {
-    let rest = text.get(offset..).unwrap_or_default();
-    if rest.len() <= bytes_max {
-        return (rest.to_string(), None);
-    }
-    let fitting = &rest[..rest.floor_char_boundary(bytes_max)];
-    let length = fitting.rfind('\n').map_or(fitting.len(), |end| end + 1);
-    (rest[..length].to_string(), Some(offset + length))
-}
-
 fn hexadecimal(bytes: &[u8], offset: usize) -> (String, Option<usize>) {
     let rest = bytes.get(offset..).unwrap_or_default();
     let mut text = String::new();
@@ -164,21 +153,13 @@ pub(super) fn add_diff(entry: &mut Value, pairs: [Option<&KeyValue>; 2], query: 
     }
     let [old, new] = pairs.map(|pair| pair.map(|pair| &pair.value[..]));
     let [folded, whole] = [ManagedFields::Folded, ManagedFields::Shown].map(|fields| diff(old, new, fields));
-    let cut = |diff: &str| {
-        let (text, rest) = part(diff, 0, DIFF_BYTES_MAX);
-        (text, rest.is_some())
-    };
-    let (text, is_cut) = cut(&folded);
+    let (text, is_cut) = excerpt::of_diff(&folded);
     entry["diff"] = text.into();
     entry["is_cut"] = is_cut.into();
     if whole.lines().filter(is_change).ne(folded.lines().filter(is_change)) {
-        let (text, is_cut) = cut(&whole);
+        let (text, is_cut) = excerpt::of_diff(&whole);
         entry["unfolded"] = json!({"diff": text, "is_cut": is_cut});
     }
-}
-
-fn is_change(line: &&str) -> bool {
-    line.starts_with(['+', '-'])
 }
 
 /// One page of versions, from the one at `revision` backwards. Each has the diff from the one before it.

@@ -1,13 +1,14 @@
 // The frame of the page, and the choice of the view by the address.
 
-import { address, api, fill, h, levels, loading } from './common.js';
+import { address, api, fill, go, h, levels, loading } from './common.js';
 import { changes } from './changes.js';
 import { history, value } from './key.js';
 import { overview } from './overview.js';
 import { keys, live, search } from './prefix.js';
+import { space } from './space.js';
 import { Tree } from './tree.js';
 
-const VIEWS = new Map(Object.entries({ overview, keys, search, changes, live, value, history }));
+const VIEWS = new Map(Object.entries({ overview, keys, search, space, changes, live, value, history }));
 
 const find = (selector) => document.querySelector(selector);
 const main = find('main');
@@ -17,7 +18,7 @@ let source;
 let controller;
 let scope = '';
 
-function route() {
+function route(event) {
   const [, name, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)$/);
   const view = VIEWS.has(name) ? name : 'overview';
   const parameters = { prefix: '', key: '', text: '', ...Object.fromEntries(new URLSearchParams(query)) };
@@ -32,11 +33,7 @@ function route() {
   scope = parameters.prefix;
   field.placeholder = scope ? `Search in ${scope.slice(levels(scope).at(-2)?.length ?? 0)}` : 'Search all keys';
   field.value = parameters.text;
-  // In the changes, the tree narrows the comparison.
-  const { since, against } = parameters;
-  tree.prefixAddress = (prefix) =>
-    (view === 'changes' ? address(view, { prefix, since, against }) : address('keys', { prefix }));
-  if (hasTree) tree.select(parameters.key || parameters.prefix, !parameters.key);
+  if (hasTree) tree.show(view, parameters, event && event.oldURL === event.newURL);
 
   // Each view gets its own element, so that a late response of the previous one shows nowhere.
   const root = h(`div.view.${view}`);
@@ -62,8 +59,14 @@ matchMedia('(prefers-color-scheme: dark)').onchange = () => setTheme(localStorag
 find('#skip').onclick = () => main.focus();
 find('form').onsubmit = (event) => {
   event.preventDefault();
-  location.hash = address(field.value ? 'search' : 'keys', { prefix: scope, text: field.value });
+  go(address(field.value ? 'search' : 'keys', { prefix: scope, text: field.value }));
 };
+addEventListener('click', (event) => {
+  const isPlain = !(event.defaultPrevented || event.ctrlKey || event.metaKey || event.shiftKey);
+  if (!isPlain || event.target.closest('a')?.href !== location.href) return;
+  event.preventDefault();
+  go(location.hash);
+});
 addEventListener('keydown', (event) => {
   if (event.key === '/' && !event.ctrlKey && !event.metaKey && event.target.tagName !== 'INPUT') {
     event.preventDefault();

@@ -1,22 +1,22 @@
 // What was created, changed and deleted under a prefix, since a revision or against a snapshot.
 
-import { address, api, counted, fill, h, loading, notice, number, tab } from './common.js';
+import { address, api, counted, deletedAddress, fill, go, h, loading, notice, number, tab } from './common.js';
 import { command, diff } from './diff.js';
-import { figure, paged, prefixForm, prefixHeading, table } from './prefix.js';
+import { figure, paged, prefixAddress, prefixForm, prefixHeading, table } from './prefix.js';
 
 const KINDS = { create: 'created', update: 'changed', delete: 'deleted' };
 
-function chooser({ prefix, since, against }, baselines) {
+function chooser({ prefix, since, against, kind }, baselines) {
   const input = h('input', { id: 'since', value: since, required: '', inputmode: 'numeric', pattern: ' *[0-9]+ *' });
   const onsubmit = (event) => {
     event.preventDefault();
-    location.hash = address('changes', { prefix, since: input.value.trim() });
+    go(address('changes', { prefix, since: input.value.trim(), kind }));
   };
-  const oldest = address('changes', { prefix, since: baselines.oldest });
+  const oldest = address('changes', { prefix, since: baselines.oldest, kind });
   const choices = [
     tab([`Since the oldest, ${baselines.oldest}`, oldest, !against && since === baselines.oldest]),
     baselines.against
-      && tab([`Against ${baselines.against.name}`, address('changes', { prefix, against: 1 }), against]),
+      && tab([`Against ${baselines.against.name}`, address('changes', { prefix, against: 1, kind }), against]),
   ];
   return h('form.toolbar.baseline', { onsubmit },
     h('span', {}, h('label', { for: 'since' }, 'Since revision'), input, h('button', {}, 'Compare'),
@@ -44,11 +44,13 @@ function noCommand() {
 
 /** A key's row, and below it the place of its diff. The values are read only when that is opened. */
 function rows(entry, { prefix, since, against }, signal) {
+  const key = entry.name;
   const place = h('div.change');
   const details = h('tr.details', { hidden: '' }, h('td', { colspan: 4 }, place));
   const load = (reveal) => loading(place, signal, async () => {
-    const change = await api('change', { key: entry.name, since, against, reveal }, signal);
-    fill(place, change.revert ? command(change.revert, 'Restore') : noCommand(), diff(change, () => load(true)));
+    const change = await api('change', { key, since, against, reveal }, signal);
+    const label = change.revert_deletes ? 'Delete the key' : 'Restore';
+    fill(place, change.revert ? command(change.revert, label) : noCommand(), diff(change, load));
   });
   const button = h('button', { 'aria-expanded': false }, 'Diff');
   button.onclick = () => {
@@ -56,48 +58,71 @@ function rows(entry, { prefix, since, against }, signal) {
     button.ariaExpanded = !details.hidden;
     if (!details.hidden) load();
   };
-  const link = h('a', { href: address('history', { key: entry.name }) }, entry.name.slice(prefix.length) || entry.name);
+  const href = entry.kind === 'delete' ? deletedAddress(key, against) : address('history', { key });
+  const link = h('a', { href }, key.slice(prefix.length) || key);
   const kind = h('td.kind', {}, h(`span.chip.${entry.kind}`, {}, KINDS[entry.kind]));
   return [h('tr', {}, kind, h('td.name', {}, link), figure(entry.revision), figure(button)), details];
 }
 
+/** The command for the whole prefix, and what it would delete. `isPartial` says that there may be more changes. */
+function revertAll(text, counts, isPartial) {
+  const created = counted(counts.create, 'created key');
+  const deleted = isPartial ? `all created keys (${number(counts.create)} so far)` : created;
+  const deletes = isPartial || counts.create > 0;
+  const onlyDeletes = !isPartial && !counts.update && !counts.delete;
+  return text && [
+    command(text, onlyDeletes ? 'Delete all' : 'Restore all'),
+    h('p', {}, 'It undoes every kind of change under this prefix',
+      deletes && [', and so ', h('strong', {}, `deletes ${deleted}`)], '. It asks first, and skips keys with a lease.'),
+  ];
+}
+
+function filter(parameters) {
+  const choice = ([kind, label]) =>
+    tab([label, prefixAddress(parameters.prefix, 'changes', { ...parameters, kind }), kind === parameters.kind]);
+  const choices = [[undefined, 'all'], ...Object.entries(KINDS)].map(choice);
+  return h('nav.choices.kinds', { 'aria-label': 'Kinds of changes' }, choices);
+}
+
 function compare(place, parameters, baselines, signal) {
-  const { prefix, since, against } = parameters;
+  const { prefix, since, against, kind } = parameters;
   const baseline = against ? `${baselines.against.name}, revision ${baselines.against.revision}` : `revision ${since}`;
   const [list, body] = table('Change', 'Key', ' Revision', ' ');
   const summary = h('div.summary');
   const footer = h('footer');
   const counts = { create: 0, update: 0, delete: 0 };
   let compared = 0;
+  const hasChanges = () => Object.values(counts).some(Boolean);
   const add = (page) => {
     compared += page.compared;
-    page.entries.forEach((entry) => counts[entry.kind]++);
+    Object.entries(page.counts).forEach(([name, count]) => (counts[name] += count));
     body.append(...page.entries.flatMap((entry) => rows(entry, parameters, signal)));
-    const totals = Object.entries(counts).map(([kind, count]) => `${number(count)} ${KINDS[kind]}`).join(', ');
-    fill(summary, body.children.length > 0 && [
+    const totals = Object.entries(counts).map(([name, count]) => `${number(count)} ${KINDS[name]}`).join(', ');
+    fill(summary, hasChanges() && [
       h('h2', {}, `${totals} since ${baseline}${page.next ? ', so far' : ''}`),
-      command(page.revert, 'Restore all'),
-      page.revert && h('p', {}, 'It asks first. It also deletes the created keys, and skips those with a lease.'),
+      revertAll(page.revert, counts, Boolean(page.next)),
+      filter(parameters),
     ]);
   };
   const isAhead = against && BigInt(baselines.against.revision) > BigInt(baselines.current);
   const doubt = 'The snapshot has a later revision. It is newer, of another cluster, or from before a restore.';
   fill(place, isAhead && h('p.old', {}, doubt), summary, list, footer);
-  paged((page) => api('changes', page, signal), { prefix, since, against }, footer, signal, {
+  paged((page) => api('changes', page, signal), { prefix, since, against, kind }, footer, signal, {
     add,
     progress: () => `Compared ${counted(compared, 'key')}`,
     end: () => {
       const note = h('p', {}, `Compared ${counted(compared, 'key')} by revision, without reading values.`);
-      return body.children.length ? note : notice(`Nothing has changed since ${baseline}`, note);
+      if (body.children.length) return note;
+      return notice(hasChanges() ? 'No change is of this kind' : `Nothing has changed since ${baseline}`, note);
     },
   });
 }
 
 export async function changes(root, parameters, signal, source) {
   const body = h('div');
-  fill(root, prefixHeading(parameters.prefix, 'changes', source), body);
+  fill(root, prefixHeading(parameters.prefix, 'changes', source, parameters), body);
   await loading(body, signal, async () => {
-    const baselines = await api('baselines', { prefix: parameters.prefix }, signal);
+    const baselines = { ...await api('baselines', { prefix: parameters.prefix }, signal), against: source.against };
     const result = h('div', {}, obstacle(parameters, baselines));
     fill(body, chooser(parameters, baselines), result);
     if (!result.hasChildNodes()) compare(result, parameters, baselines, signal);

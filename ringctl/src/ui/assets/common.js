@@ -20,6 +20,24 @@ export function fill(element, ...children) {
   return element;
 }
 
+/** Gives an element the children of `model`. It changes only what differs, which keeps the selection and the focus. */
+export function update(element, model) {
+  const children = [...model.childNodes];
+  children.forEach((child, index) => {
+    const old = element.childNodes[index];
+    if (!old) element.append(child);
+    else if (old.nodeName !== child.nodeName) old.replaceWith(child);
+    else if (old.nodeType !== Node.ELEMENT_NODE) {
+      if (old.data !== child.data) old.data = child.data;
+    } else if (!old.isEqualNode(child)) {
+      old.getAttributeNames().filter((name) => !child.hasAttribute(name)).forEach((name) => old.removeAttribute(name));
+      for (const { name, value } of child.attributes) old.setAttribute(name, value);
+      update(old, child);
+    }
+  });
+  while (element.childNodes.length > children.length) element.lastChild.remove();
+}
+
 function withQuery(path, parameters) {
   const encode = (value) => encodeURIComponent(String(value).toWellFormed()).replaceAll('%2F', '/');
   const given = Object.entries(parameters).filter(([, value]) => value);
@@ -28,10 +46,17 @@ function withQuery(path, parameters) {
 
 export const address = (view, parameters = {}) => withQuery(`#/${view}`, parameters);
 
+/** Opens an address. A browser ignores the one that it shows, but the user wants that view anew. */
+export function go(hash) {
+  const { href } = new URL(hash, location.href);
+  if (href === location.href) dispatchEvent(new HashChangeEvent('hashchange', { oldURL: href, newURL: href }));
+  else location.hash = hash;
+}
+
 export const isPrefix = (entry) => typeof entry.keys === 'number';
 
-export const entryAddress = (entry) =>
-  isPrefix(entry) ? address('keys', { prefix: entry.name }) : address('value', { key: entry.name });
+/** A deleted key's value is in the snapshot of a comparison, or else in its history. */
+export const deletedAddress = (key, against) => address(against ? 'value' : 'history', { key, against });
 
 /** The prefixes of a name, shortest first. A slash at the very beginning is no level. */
 export function levels(name) {
@@ -44,7 +69,7 @@ export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ?
 
 export function size(bytes) {
   if (bytes < 1000) return `${bytes} B`;
-  const [value, unit] = bytes < 1e6 ? [bytes / 1e3, 'kB'] : [bytes / 1e6, 'MB'];
+  const [value, unit] = bytes < 1e6 ? [bytes / 1e3, 'kB'] : bytes < 1e9 ? [bytes / 1e6, 'MB'] : [bytes / 1e9, 'GB'];
   return `${value.toFixed(value < 10 ? 1 : 0)} ${unit}`;
 }
 
@@ -123,10 +148,10 @@ export function copyButton(text, label = 'Copy') {
 }
 
 /** A name as links to its prefixes, above tabs, each of which is a label, an address and whether it is current. */
-export function heading(name, tabs) {
+export function heading(name, tabs, prefixAddress = (prefix) => address('keys', { prefix })) {
   const prefixes = levels(name);
   const links = prefixes.map((prefix, index) =>
-    h('a', { href: address('keys', { prefix }) }, prefix.slice(prefixes[index - 1]?.length ?? 0)));
+    h('a', { href: prefixAddress(prefix) }, prefix.slice(prefixes[index - 1]?.length ?? 0)));
   return [
     h('h1.path', {}, name ? [links, name.slice(prefixes.at(-1)?.length ?? 0)] : 'All keys'),
     h('nav.tabs', { 'aria-label': 'Parts' }, tabs.map(tab)),

@@ -18,11 +18,11 @@ function lines({ diff: text, is_cut: isCut }) {
   ];
 }
 
-/** Shows nothing for a version that has no predecessor. */
-export function diff(change, reveal) {
+/** Shows nothing for a version that has no predecessor. `setRevealed` loads the change again. */
+export function diff(change, setRevealed) {
   if (!('diff' in change)) {
-    return change.is_withheld
-      && h('p.remark', {}, 'The changes may show a secret. ', h('button', { onclick: reveal }, 'Show them'));
+    const reveal = h('button', { onclick: () => setRevealed(true) }, 'Show them');
+    return change.is_withheld && h('p.remark', {}, 'The changes may show a secret. ', reveal);
   }
   const body = h('div');
   const toggle = h('button');
@@ -32,5 +32,6 @@ export function diff(change, reveal) {
     toggle.onclick = () => show(!isFolded);
   };
   show(true);
-  return [body, change.unfolded && h('p.remark', {}, toggle)];
+  const hide = h('button', { onclick: () => setRevealed(false) }, 'Hide');
+  return [body, h('p.remark.actions', {}, hide, change.unfolded && toggle)];
 }

@@ -67,11 +67,11 @@ function secret(reveal) {
     h('button', { onclick: reveal }, 'Show it'));
 }
 
-function missing(key, revision, cause) {
+function missing(key, revision, cause, source) {
   const title = cause === 'compacted' ? `Revision ${revision} is compacted`
     : revision ? `This key did not exist at revision ${revision}` : 'This key does not exist';
   return notice(title, h('p', {}, 'Its ', h('a', { href: address('history', { key }) }, 'history'),
-    ' has the versions that are left.'));
+    ' has the versions that are left', source.against && `, and those in ${source.against.name}`, '.'));
 }
 
 /** The key whose value was asked for. It is in no address, so that no link or reload reveals one. */
@@ -80,9 +80,10 @@ addEventListener('hashchange', () => {
   if (new URLSearchParams(location.hash.split('?')[1]).get('key') !== revealed) revealed = undefined;
 });
 
-export function value(root, { key, revision, format }, signal) {
+export function value(root, { key, revision, format, against }, signal, source) {
   const body = h('div');
-  const read = (more) => api('value', { key, revision, format, reveal: revealed === key, ...more }, signal);
+  const read = (more) =>
+    api('value', { key, revision, format, against, reveal: revealed === key, ...more }, signal);
   const setRevealed = (name) => () => {
     revealed = name;
     loading(body, signal, load);
@@ -104,7 +105,7 @@ export function value(root, { key, revision, format }, signal) {
     };
     add(version.content);
     const choices = formats.map((name) =>
-      tab([FORMATS[name], address('value', { key, revision, format: name }), name === shown]));
+      tab([FORMATS[name], address('value', { key, revision, format: name, against }), name === shown]));
     const toolbar = h('div.toolbar', {},
       h('nav.choices', { 'aria-label': 'Formats' }, choices),
       h('button', { onclick: setRevealed() }, 'Hide'),
@@ -113,9 +114,10 @@ export function value(root, { key, revision, format }, signal) {
   };
   const load = async () => {
     const version = await read();
-    if (version.missing) return fill(body, missing(key, revision, version.missing));
+    if (version.missing) return fill(body, missing(key, revision, version.missing, source));
+    const moment = [revision && `revision ${revision}`, against && source.against.name].filter(Boolean).join(' in ');
     fill(body,
-      revision && h('p.old', {}, `As of revision ${revision}. `,
+      moment && h('p.old', {}, `As of ${moment}. `,
         h('a', { href: address('value', { key, format }) }, 'Show the latest value')),
       facts(version),
       command(version.revert, 'Restore'),
@@ -125,37 +127,52 @@ export function value(root, { key, revision, format }, signal) {
   loading(body, signal, load);
 }
 
-export function history(root, { key }, signal) {
+export function history(root, { key }, signal, source) {
   const list = h('div');
   const footer = h('footer');
-  const reveal = () => {
-    revealed = key;
-    history(root, { key }, signal);
+  const gap = h('p.gap', {}, `The history is compacted here. Anything below is from ${source.against?.name}.`);
+  /** The revision of the last version in the list. */
+  let oldest;
+  const setRevealed = (isRevealed) => {
+    revealed = isRevealed ? key : undefined;
+    history(root, { key }, signal, source);
     document.querySelector('main').focus();
   };
-  const card = (version) => h('article.version', {},
+  const card = (version, against) => h('article.version', {},
     h('h2', {},
       h(`span.chip.${version.kind}`, {}, version.kind),
       `Revision ${version.revision}`,
-      h('small', {}, [version.kind !== 'delete' && `version ${version.version} · ${size(version.size)}`, version.time]
-        .filter(Boolean).join(' · ')),
-      version.kind !== 'delete' && h('a', { href: address('value', { key, revision: version.at }) }, 'Value')),
+      h('small', {}, [
+        version.kind !== 'delete' && `version ${version.version} · ${size(version.size)}`,
+        version.time,
+        against && `from ${source.against.name}`,
+      ].filter(Boolean).join(' · ')),
+      version.kind !== 'delete' && h('a', { href: address('value', { key, revision: version.at, against }) }, 'Value')),
     command(version.revert, 'Restore'),
-    diff(version, reveal));
-  const load = (revision) => loading(footer, signal, async () => {
-    const page = await api('history', { key, revision, reveal: revealed === key }, signal);
-    list.append(...page.versions.map(card));
-    const more = (label) => h('button', { onclick: () => load(page.next) }, label);
+    diff(version, setRevealed));
+  const load = async (revision, against) => {
+    const page = await api('history', { key, revision, against, reveal: revealed === key }, signal);
+    const versions = page.versions.filter((version) => !oldest || BigInt(version.revision) < oldest);
+    list.append(...versions.map((version) => card(version, against)));
+    if (versions.length) oldest = BigInt(versions.at(-1).revision);
+    // The snapshot may have what the source has compacted.
+    if (page.end === 'compacted' && source.against && !against) {
+      list.append(gap);
+      return load(undefined, 1);
+    }
+    if (page.end === 'more' && !versions.length) return load(page.next, against);
+    const onclick = () => loading(footer, signal, () => load(page.next, against));
+    const more = (label) => h('button', { onclick }, label);
     const compacted = 'Anything earlier has been compacted.';
     const ends = {
       more: () => more('Show older versions'),
       created: () => more('Look for versions before its creation'),
       compacted: () => h('p', {}, compacted),
-      first: () => h('p', {}, 'There is no earlier version.'),
+      first: () => h('p', {}, against ? 'The snapshot has no earlier version.' : 'There is no earlier version.'),
     };
-    fill(footer, list.children.length ? ends[page.end]()
+    fill(footer, oldest ? ends[page.end]()
       : notice('This key has no history', page.end === 'compacted' && h('p', {}, compacted)));
-  });
+  };
   fill(root, keyHeading(key, 'history'), list, footer);
-  load();
+  loading(footer, signal, load);
 }

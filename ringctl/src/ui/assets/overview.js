@@ -1,6 +1,6 @@
 // The overview. Its parts come as HTML from the code of the doctor's bundle, which escapes every name.
 
-import { FAILURES, address, api, failure, fill, h, loading, pause, waiting } from './common.js';
+import { FAILURES, address, api, failure, fill, h, levels, loading, pause, update, waiting } from './common.js';
 import { command } from './diff.js';
 
 const REFRESH_MILLISECONDS = 2000;
@@ -9,25 +9,35 @@ const FINDINGS_MILLISECONDS = 300_000;
 const EXAMINATION_POLL_MILLISECONDS = 200;
 /** If a cluster probe takes this long, the last one is no longer shown. */
 const SILENCE_MILLISECONDS = 8000;
+/** The levels of the prefixes in the charts. A key counts only for its longest prefix among them. */
+const CHART_LEVELS = 2;
 
-/** Turns the names in the charts of prefixes and keys into links. */
-function link(place) {
-  for (const chart of place.querySelectorAll('figure')) {
+/** Parses a part, and turns the names in its charts of prefixes and keys into links. */
+function parse(html) {
+  const part = h('div');
+  part.innerHTML = html;
+  for (const chart of part.querySelectorAll('figure')) {
     const title = chart.querySelector('h3').textContent;
-    const [view, parameter] = title.endsWith('by prefix') ? ['keys', 'prefix'] : ['value', 'key'];
-    for (const name of /(by prefix|keys)$/.test(title) ? chart.querySelectorAll('.row > span') : []) {
-      const text = name.textContent;
-      if (text !== '(other)') fill(name, h('a', { href: address(view, { [parameter]: text }) }, text));
-    }
+    const labels = /(by prefix|keys)$/.test(title) ? [...chart.querySelectorAll('.row > span')] : [];
+    const names = labels.map((label) => label.textContent);
+    const hasHiddenRows = chart.querySelector('.empty');
+    const link = (name) => {
+      if (title.endsWith('keys')) return h('a', { href: address('value', { key: name }) }, name);
+      const isParent = names.some((other) => other !== name && other.startsWith(name))
+        || (hasHiddenRows && levels(name).length < CHART_LEVELS);
+      const href = address(title.startsWith('Space') ? 'space' : 'keys', { prefix: name });
+      return [h('a', { href }, name), isParent && h('small', {}, ' without its sub-prefixes')];
+    };
+    names.forEach((name, index) => name !== '(other)' && fill(labels[index], link(name)));
   }
+  return part;
 }
 
 function stored(root, signal) {
   const place = h('div.part.stored');
   fill(root, h('h1', {}, 'Overview'), place);
   loading(place, signal, async () => {
-    place.innerHTML = (await api('overview', { part: 'stored' }, signal)).stored;
-    link(place);
+    update(place, parse((await api('overview', { part: 'stored' }, signal)).stored));
   });
 }
 
@@ -41,13 +51,14 @@ function arrange(findings, details) {
 class Dashboard {
   #signal;
   #places = {};
-  #html = {};
   #state = h('div');
   #parts;
   /** Stands for the members' state in the last cluster probe. It is missing while they are unknown. */
   #situation;
   #examined = {};
-  #hasSpace = false;
+  /** The situation in which the space was measured. */
+  #measured;
+  #isMeasuring = false;
   #watchesWrites = false;
 
   constructor(root, signal) {
@@ -87,29 +98,21 @@ class Dashboard {
     while (!this.#signal.aborted) await Promise.all([document.hidden || action(), pause(milliseconds)]);
   }
 
-  #replace(name, html, isForced) {
-    const place = this.#places[name];
-    // Replacing a part would take the keyboard's focus or the selection away.
-    const selection = getSelection();
-    const isInUse = place.contains(document.activeElement)
-      || (!selection.isCollapsed && place.contains(selection.anchorNode));
-    if (!isForced && (html === this.#html[name] || (isInUse && name !== 'health'))) return;
-    place.innerHTML = this.#html[name] = html;
-    link(place);
+  async #show(part, asked) {
+    update(this.#places[part], parse((await api('overview', { part, asked }, this.#signal))[part]));
   }
 
-  async #show(part, asked, isForced) {
-    this.#replace(part, (await api('overview', { part, asked }, this.#signal))[part], isForced);
-  }
-
-  #measure(asked) {
-    this.#hasSpace = true;
-    loading(this.#places.space, this.#signal, () => this.#show('space', asked, true), 'Measuring');
+  async #measure(asked) {
+    if (this.#isMeasuring) return;
+    this.#isMeasuring = true;
+    this.#measured = this.#situation;
+    await loading(this.#places.space, this.#signal, () => this.#show('space', asked), 'Measuring');
+    this.#isMeasuring = false;
   }
 
   /** Takes every judgement off the page. */
   #withdraw(level, sentence, ...details) {
-    this.#situation = this.#html.health = undefined;
+    this.#situation = undefined;
     this.#parts.hidden = true;
     fill(this.#places.health, h(`p.${level}`, {}, sentence));
     fill(this.#state, details);
@@ -126,13 +129,13 @@ class Dashboard {
     try {
       const { situation, ...parts } = await api('overview', { part: 'members' }, this.#signal);
       if (document.hidden) return;
-      const isNew = situation !== this.#situation;
-      if (isNew) this.#forgetFindings();
+      if (situation !== this.#situation) this.#forgetFindings();
       this.#situation = situation;
-      Object.entries(parts).forEach(([name, html]) => this.#replace(name, html, isNew));
+      Object.entries(parts).forEach(([name, html]) => update(this.#places[name], parse(html)));
       this.#parts.hidden = false;
       fill(this.#state);
-      if (!this.#hasSpace) this.#measure();
+      // An alarm must not stand beside the sizes from before it.
+      if (situation !== this.#measured) this.#measure();
     } catch (cause) {
       const [title, advice] = FAILURES[cause.error] ?? FAILURES.failed;
       const text = [advice, cause.message].filter(Boolean).join('\n');
@@ -151,7 +154,7 @@ class Dashboard {
       const result = await api('overview', { part: 'findings' }, this.#signal);
       // The members have changed meanwhile, or the next cluster probe will show that they have.
       if (result.situation !== this.#situation) return this.#forgetFindings();
-      this.#replace('findings', result.findings, true);
+      fill(this.#places.findings, [...parse(result.findings).childNodes]);
       arrange(this.#places.findings, this.#places.checks);
     } catch (cause) {
       this.#forgetFindings();

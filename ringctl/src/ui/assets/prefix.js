@@ -1,20 +1,30 @@
 // The views of a prefix: its level, a search in it, and its live changes.
 
 import {
-  address, api, counted, entryAddress, failure, fill, h, heading, isPrefix, listing, loading, notice, number, pause,
-  request, size, waiting,
+  address, api, counted, failure, fill, go, h, heading, isPrefix, listing, loading, notice, number, pause, request,
+  size, waiting,
 } from './common.js';
 
 /** The rows after which a listing waits for a click, and the changes that stay on the page. */
 const PAGE_ROWS = 100;
 const CHANGES_KEPT = 200;
 
-export function prefixHeading(prefix, view, source) {
-  const tabs = [['Keys', address('keys', { prefix }), view === 'keys']];
-  if (view === 'search') tabs.push(['Search', location.hash, true]);
-  tabs.push(['Changes', address('changes', { prefix }), view === 'changes']);
-  if (source.is_live) tabs.push(['Live', address('live', { prefix }), view === 'live']);
-  return heading(prefix, tabs);
+/** Where the link of a prefix leads from a view. A measurement or a comparison goes on with that prefix. */
+export function prefixAddress(prefix, view, { since, against, kind } = {}) {
+  if (view === 'changes') return address(view, { prefix, since, against, kind });
+  return address(view === 'space' ? view : 'keys', { prefix });
+}
+
+export function prefixHeading(prefix, view, source, parameters) {
+  const tab = (label, name) => [label, prefixAddress(prefix, name, parameters), name === view];
+  const tabs = [
+    tab('Keys', 'keys'),
+    view === 'search' && ['Search', location.hash, true],
+    tab('Space', 'space'),
+    tab('Changes', 'changes'),
+    source.is_live && ['Live', address('live', { prefix }), view === 'live'],
+  ];
+  return heading(prefix, tabs.filter(Boolean), (parent) => prefixAddress(parent, view, parameters));
 }
 
 /** A table that is hidden while it has no rows. Headings that start with a blank are those of figures. */
@@ -25,6 +35,12 @@ export function table(...headings) {
 }
 
 export const figure = (text) => h('td.figure', {}, text);
+
+/** Its length is relative to the table's `--largest`. */
+export const bar = (amount) => h('i.meter', { style: `--amount:${amount}` });
+
+const entryAddress = (entry) =>
+  (isPrefix(entry) ? address('keys', { prefix: entry.name }) : address('value', { key: entry.name }));
 
 /** Requests pages until there are enough new rows, and then offers the rest. */
 export function paged(fetchPage, parameters, footer, signal, { add, progress, end }) {
@@ -47,9 +63,14 @@ export function prefixForm(prefix, view = 'keys') {
   const input = h('input', { value: prefix, 'aria-label': 'Prefix', placeholder: '/app/', spellcheck: 'false' });
   const onsubmit = (event) => {
     event.preventDefault();
-    location.hash = address(view, { prefix: input.value });
+    go(address(view, { prefix: input.value }));
   };
   return h('form.jump', { onsubmit }, input, h('button', {}, 'Open this prefix'));
+}
+
+export function emptyPrefix(prefix, view) {
+  return notice(prefix ? 'This prefix is empty' : 'There are no keys',
+    prefix && [h('p', {}, 'No key starts with ', h('code', {}, prefix), '.'), prefixForm(prefix, view)]);
 }
 
 export async function keys(root, { prefix }, signal, source) {
@@ -62,16 +83,14 @@ export async function keys(root, { prefix }, signal, source) {
     add: ({ entries }) => entries.forEach((entry) => {
       total += entry.keys ?? 1;
       const link = h('a', { href: entryAddress(entry) }, entry.name.slice(prefix.length) || entry.name);
-      const bar = h('i', { style: `--keys:${entry.keys}` });
-      const cells = isPrefix(entry) ? [[number(entry.keys), bar], '', ''] : ['', number(entry.version), entry.revision];
+      const cells = isPrefix(entry) ? [[number(entry.keys), bar(entry.keys)], '', '']
+        : ['', number(entry.version), entry.revision];
       rows.append(h(isPrefix(entry) ? 'tr.prefix' : 'tr.key', {}, h('td.name', {}, link), cells.map(figure)));
       largest = Math.max(largest, entry.keys ?? 0);
       list.style.setProperty('--largest', largest);
     }),
     progress: () => 'Counting',
-    end: () => (total ? h('p', {}, counted(total, 'key'))
-      : notice(prefix ? 'This prefix is empty' : 'There are no keys',
-        prefix && [h('p', {}, 'No key starts with ', h('code', {}, prefix), '.'), prefixForm(prefix)])),
+    end: () => (total ? h('p', {}, counted(total, 'key')) : emptyPrefix(prefix, 'keys')),
   });
   // Somebody who may read only one prefix cannot click their way there.
   footer.querySelector('.failure')?.append(prefixForm(prefix));

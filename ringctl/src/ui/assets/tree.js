@@ -1,6 +1,7 @@
 // The tree of prefixes. It loads one page of a level at a time, and has the keyboard of an ARIA tree.
 
-import { FAILURES, entryAddress, fill, h, isPrefix, levels, listing, number } from './common.js';
+import { FAILURES, address, deletedAddress, fill, h, isPrefix, levels, listing, number } from './common.js';
+import { prefixAddress } from './prefix.js';
 
 const TAIL = 8;
 
@@ -14,16 +15,30 @@ export class Tree {
   /** The node that Tab reaches. */
   #active;
   #rows = new Map();
-  /** Returns where the link of a prefix leads. */
-  prefixAddress;
+  #view;
+  #parameters;
+  /** The earlier state of a comparison. The tree also has what was deleted since then. */
+  #baseline = {};
 
   constructor(element) {
     this.#element = element;
     element.onkeydown = (event) => this.#onKey(event);
   }
 
+  /** Follows a view. With `isRepeated`, or for another comparison, the open levels are read again. */
+  show(view, parameters, isRepeated) {
+    const { since, against } = view === 'changes' ? parameters : {};
+    const isOutdated = isRepeated || since !== this.#baseline.since || against !== this.#baseline.against;
+    this.#view = view;
+    this.#parameters = parameters;
+    this.#baseline = { since, against };
+    const open = (node) => (node.isOpen ? [node, ...node.children.flatMap(open)] : []);
+    if (isOutdated) open(this.#root).forEach((node) => this.#load(node, ''));
+    this.#select(parameters.key || parameters.prefix, !parameters.key);
+  }
+
   /** Opens the path to a key or prefix, even if the pages that list it are not loaded or not allowed. */
-  async select(name, asPrefix) {
+  async #select(name, asPrefix) {
     // What only an earlier address has put into the tree may not exist.
     for (let node = this.#selected; node?.parent; node = node.parent) {
       const isGuessed = !node.isListed && !node.children.length && !name.startsWith(node.name);
@@ -51,19 +66,30 @@ export class Tree {
     const wasOpen = node.isOpen;
     node.isOpen = true;
     // A level is read again whenever it is opened, because a cluster changes.
-    if (!node.isLoading && !(wasOpen && node.isLoaded)) await this.#load(node, '');
+    if (!(wasOpen && (node.isLoading || node.isLoaded))) await this.#load(node, '');
     else this.#draw();
     if (!wasOpen && node.children.length === 1 && isPrefix(node.children[0])) await this.#open(node.children[0]);
   }
 
+  /** The main view explains a baseline that cannot be read, and the tree then has the present keys. */
+  #list(parameters) {
+    return listing({ ...parameters, ...this.#baseline }).catch((cause) => {
+      if (cause.error !== 'failed') throw cause;
+      return listing(parameters);
+    });
+  }
+
   async #load(node, from) {
+    // A later load of the same level replaces this one.
+    const attempt = (node.attempt = Symbol());
     node.isLoading = true;
     node.failure = null;
     this.#draw();
     try {
       let page = { entries: [], next: from };
-      do page = await listing({ prefix: node.name, from: page.next });
+      do page = await this.#list({ prefix: node.name, from: page.next });
       while (page.next && !page.entries.length);
+      if (attempt !== node.attempt) return;
       const listed = page.entries.map((entry) => Object.assign(this.#child(node, entry), entry));
       listed.forEach((child) => (child.isListed = true));
       const others = node.children.filter((child) => !listed.includes(child));
@@ -74,6 +100,7 @@ export class Tree {
       // A slow cluster answers in parts.
       if (page.next && earlier.length + listed.length < 100) return await this.#load(node, page.next);
     } catch (cause) {
+      if (attempt !== node.attempt) return;
       node.failure = (FAILURES[cause.error] ?? FAILURES.failed)[0];
     }
     node.isLoading = false;
@@ -96,6 +123,11 @@ export class Tree {
     if (hadFocus) active?.focus({ preventScroll: true });
   }
 
+  #address(node) {
+    if (isPrefix(node)) return prefixAddress(node.name, this.#view, this.#parameters);
+    return node.is_deleted ? deletedAddress(node.name, this.#baseline.against) : address('value', { key: node.name });
+  }
+
   #addRows(node, level) {
     const shared = { role: 'treeitem', 'aria-level': level, tabindex: -1, style: `--level:${level}` };
     for (const child of node.children) {
@@ -105,7 +137,7 @@ export class Tree {
         this.#toggle(child);
       };
       const attributes = {
-        href: isPrefix(child) ? this.prefixAddress(child.name) : entryAddress(child),
+        href: this.#address(child),
         title: child.name,
         'aria-expanded': isPrefix(child) ? child.isOpen : null,
         'aria-selected': child === this.#selected,
@@ -114,7 +146,7 @@ export class Tree {
         isPrefix(child) ? h('i.twisty', { onclick: toggle }) : h('i.leaf'),
         // The end of a long name often tells it from its neighbours.
         h('span', {}, h('span', {}, [...label].slice(0, -TAIL).join('')), [...label].slice(-TAIL).join('')),
-        child.keys > 0 && h('small', {}, number(child.keys))));
+        child.is_deleted ? h('small.deleted', {}, 'deleted') : child.keys > 0 && h('small', {}, number(child.keys))));
       if (child.isOpen) this.#addRows(child, level + 1);
     }
     const label = node.isLoading ? 'Loading…'

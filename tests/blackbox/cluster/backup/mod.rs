@@ -4,7 +4,7 @@ mod bumped;
 mod clock;
 mod clouds;
 mod damage;
-mod encryption;
+pub mod encryption;
 mod faults;
 pub mod harness;
 mod history;

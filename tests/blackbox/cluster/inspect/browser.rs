@@ -141,6 +141,21 @@ impl Browser {
         });
     }
 
+    /// Waits until the overview's chart of the space has `prefix`.
+    #[track_caller]
+    pub fn await_space(&mut self, prefix: &str) {
+        // The page does not repeat a measurement, and a member on a stalled disk does not respond in time.
+        wait::until(&format!("the space of {prefix} is measured"), || {
+            let shown = self.text(":is(.part.space, .stored)");
+            if shown.contains("Read the values") {
+                self.evaluate("document.querySelector('.space .ask')?.click()");
+            } else if shown.contains("Not measured") {
+                self.click("main", "Measure again");
+            }
+            shown.contains(prefix).then_some(()).ok_or(shown)
+        });
+    }
+
     pub fn press(&mut self, key: &str) {
         let (text, code) = match key {
             "Enter" => ("\r", 13),

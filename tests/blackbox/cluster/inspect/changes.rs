@@ -59,6 +59,57 @@ fn changes_are_complete_across_pages_for_every_pair_of_sources() {
             for baseline in [format!("since={since}"), "against=1".to_string()] {
                 let found = all_changes(&ui, &format!("prefix=/a/&{baseline}"));
                 assert!(found == expected, "{program:?} {baseline}{from}: {found:?}");
+                let deleted = all_changes(&ui, &format!("prefix=/a/&{baseline}&kind=delete"));
+                assert!(deleted.iter().eq(expected.iter().filter(|(_, kind)| *kind == "delete")));
+            }
+        }
+    }
+}
+
+#[test]
+fn level_of_a_comparison_has_each_name_of_both_states_once() {
+    for program in [Program::Ringd, Program::Reference] {
+        let server = Server::start(program, &[]);
+        // The large prefixes exceed a page, and the small ones a response.
+        let keys = |name: &str, count| {
+            Vec::from_iter((0..count).map(|number| (format!("/a/{name}/{number}").into_bytes(), Vec::new())))
+        };
+        let small = (0..230).flat_map(|number| keys(&format!("n{number:03}"), 1));
+        put_all(&server, small.chain(keys("gone", 1200)).chain(keys("kept", 1200)));
+        let since = put(&server, "/a/key", "");
+        let scratch = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let earlier = save(&server, scratch[0].path());
+        put_all(&server, keys("created", 1200));
+        for prefix in ["/a/gone/", "/a/key", "/a/n1"] {
+            call(&server, DeleteRangeRequest::prefix(prefix));
+        }
+        let later = save(&server, scratch[1].path());
+        let large = [("created/", 1200), ("gone/", 0), ("kept/", 1200)];
+        let mut expected = Vec::from_iter(large.map(|(name, keys)| json!([format!("/a/{name}"), keys, keys == 0])));
+        expected.push(json!(["/a/key", null, true]));
+        for number in 0..230 {
+            let is_deleted = (100..200).contains(&number);
+            expected.push(json!([format!("/a/n{number:03}/"), u8::from(!is_deleted), is_deleted]));
+        }
+        for source in [String::new(), format!(" --from={later}")] {
+            let ui = Ui::start(command(&server, &format!("ui --against={earlier}{source}")));
+            for baseline in [format!("since={since}"), "against=1".to_string()] {
+                let mut found = Vec::new();
+                let mut next = json!("/a/");
+                while let Some(from) = next.as_str() {
+                    let page = ui.api(&format!(
+                        "list?prefix=/a/&{baseline}&from={}",
+                        from.replace('\\', "%5C")
+                    ));
+                    let entries = page["entries"].as_array().unwrap_or_else(|| panic!("{page}"));
+                    found.extend(
+                        entries
+                            .iter()
+                            .map(|entry| json!([entry["name"], entry["keys"], entry["is_deleted"]])),
+                    );
+                    next = page["next"].clone();
+                }
+                assert_eq!(found, expected, "{program:?} {baseline}{source}");
             }
         }
     }
@@ -115,12 +166,23 @@ fn page_lists_changes_and_its_commands_undo_them() {
     browser.expect(&place, &["may show a secret"]);
     assert!(!ui.api("change?key=/s*/password&since=5").to_string().contains("hunter"));
     browser.click(&place, "Show them");
-    browser.expect(&place, &["+value: hunter2"]);
+    browser.expect(&place, &["Restore", "+value: hunter2"]);
+    browser.click(&place, "Hide");
+    browser.expect(&place, &["may show a secret"]);
     let place = open_diff(&mut browser, "x%3E");
     browser.click(&place, "Show them");
-    browser.expect(&place, &["+value: held"]);
+    browser.expect(&place, &["Delete the key", "+value: held"]);
     assert_succeeds(output(&mut paste(&browser.text(&format!("{place} .revert code")), "y")));
     assert_eq!(call(&server, RangeRequest::prefix("/s*/<")).count, 0);
+    browser.expect("#tree", &["src=x>"]);
+    browser.click("main", "Compare");
+    browser.expect("main", &["0 created, 2 changed, 1 deleted since revision 5"]);
+    support::wait::until("the tree is read again", || {
+        let tree = browser.text("#tree");
+        (tree.contains("web") && !tree.contains("src=x>"))
+            .then_some(())
+            .ok_or(tree)
+    });
 
     server.compact(last);
     browser.call("Page.reload", json!({}));
@@ -148,6 +210,77 @@ fn page_lists_changes_and_its_commands_undo_them() {
     browser.expect("main", &["is in the future"]);
     assert_eq!(browser.evaluate("document.querySelectorAll('img').length"), 0);
     assert_eq!(browser.problems, [""; 0]);
+}
+
+#[test]
+fn deleted_prefix_is_chosen_and_restored_alone_after_a_compaction() {
+    let Some(mut browser) = Browser::start() else { return };
+    let server = Server::subject(&[]);
+    put(&server, "/ns/gone/key", "last words");
+    put(&server, "/ns/gone/other", "");
+    let scratch = tempfile::tempdir().unwrap();
+    let snapshot = save(&server, scratch.path());
+    call(&server, DeleteRangeRequest::prefix("/ns/gone/"));
+    put_all(
+        &server,
+        (0..183).map(|number| (format!("/ns/busy/{number}").into(), Vec::new())),
+    );
+    server.compact(put(&server, "/elsewhere", ""));
+    let ui = Ui::start(command(&server, &format!("ui --against={snapshot}")));
+
+    browser.open(&format!("{}#/history?key=/ns/gone/key", ui.url));
+    browser.expect(".version", &["Revision 2", "from snapshot.db", "--from="]);
+    browser.click(".version", "Value");
+    browser.click("main", "Show it");
+    browser.expect("main", &["As of snapshot.db", "last words"]);
+
+    browser.open("about:blank");
+    browser.open(&format!("{}#/changes?prefix=/ns/&against=1", ui.url));
+    browser.expect(".summary", &["deletes all created keys"]);
+    browser.click(".kinds", "deleted");
+    browser.expect(
+        ".summary",
+        &["183 created, 0 changed, 2 deleted", "deletes 183 created keys"],
+    );
+    assert!(!browser.text("main table").contains("busy"));
+    browser.click("main table", "gone/key");
+    browser.click("main", "Show it");
+    browser.expect("main", &["As of snapshot.db", "last words"]);
+    let of_key = browser.text(".revert code");
+    assert_succeeds(output(&mut paste(&format!("{of_key} --dry-run"), "")));
+
+    browser.evaluate("history.back()");
+    browser.expect("#tree [title='/ns/gone/']", &["deleted"]);
+    browser.click("#tree", "gone/deleted");
+    browser.expect(".summary", &["0 created, 0 changed, 2 deleted", "Restore all"]);
+    assert_succeeds(output(&mut paste(&browser.text(".summary code"), "y")));
+    assert_eq!(call(&server, RangeRequest::prefix("/ns/")).count, 185);
+    browser.click("main", "Against snapshot.db");
+    browser.expect(
+        "main",
+        &["0 created, 2 changed, 0 deleted", "No change is of this kind"],
+    );
+    browser.expect("#tree [title='/ns/gone/'] small", &["2"]);
+    browser.click("#tree", "busy/183");
+    browser.expect(".summary", &["Delete all"]);
+    assert_eq!(browser.problems, [""; 0]);
+}
+
+#[test]
+fn diff_of_one_long_line_shows_the_change() {
+    let server = Server::subject(&[]);
+    let filler = "x".repeat(100_000);
+    let since = put(&server, "/key", format!("{filler}before{filler}"));
+    put(&server, "/key", format!("{filler}after{filler}"));
+    let ui = Ui::start(command(&server, "ui"));
+    let in_history = ui.api("history?key=/key&reveal=1")["versions"][0].take();
+    for change in [in_history, ui.api(&format!("change?key=/key&since={since}&reveal=1"))] {
+        let diff = change["diff"].as_str().unwrap();
+        assert!(
+            diff.contains("xbeforex") && diff.contains("xafterx") && change["is_cut"] == true,
+            "{diff}"
+        );
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod pasting;
 mod patterns;
 mod readers;
 mod sources;
+mod space;
 mod targets;
 
 use crate::backup::harness::{assert_succeeds, call, output, ringctl};
@@ -75,17 +76,19 @@ fn paste(line: &str, input: &str) -> Command {
     shell
 }
 
-/// Enables authentication. The user `app` may read and write only `/app/`.
+/// The commands that enable authentication. The user `app` may read and write only `/app/`.
+const RESTRICTION: [&str; 7] = [
+    "user add root:root",
+    "user grant-role root root",
+    "user add app:hunter2",
+    "role add app",
+    "role grant-permission app readwrite /app/ --prefix",
+    "user grant-role app app",
+    "auth enable",
+];
+
 fn restrict(server: &Server) {
-    for line in [
-        "user add root:root",
-        "user grant-role root root",
-        "user add app:hunter2",
-        "role add app",
-        "role grant-permission app readwrite /app/ --prefix",
-        "user grant-role app app",
-        "auth enable",
-    ] {
+    for line in RESTRICTION {
         printed(server, line);
     }
 }

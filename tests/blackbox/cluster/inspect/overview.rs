@@ -33,7 +33,7 @@ fn page_shows_no_stale_pass_when_members_die() {
     browser.evaluate("document.querySelector('details').open = true");
     browser.expect("details", &["Features", "quorum"]);
 
-    // A selection keeps a part from being refreshed, but must not keep a judgement.
+    // A selection must not keep a judgement.
     browser.evaluate("getSelection().selectAllChildren(document.querySelector('.findings'))");
     cluster.members[2].kill();
     browser.expect(
@@ -71,6 +71,35 @@ fn page_shows_no_stale_pass_when_members_die() {
     assert_eq!(browser.problems, [""; 0]);
 }
 
+#[test]
+fn cards_follow_the_leader_and_keep_the_selection() {
+    let Some(mut browser) = Browser::start() else { return };
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
+    let ui = Ui::start(command(&cluster.members[0], "ui"));
+    let id = |member| format!("{:x}", support::block_on(cluster.id(member)));
+    let await_leader = |browser: &mut Browser, member| {
+        wait::until("the leader's card", || {
+            support::block_on(cluster.transfer_leadership(member));
+            let cards = browser.text(".members");
+            let script = "[...document.querySelectorAll('.member')].map((card) => card.innerText)
+                .filter((text) => /Role\\s+leader/.test(text))";
+            let leaders = browser.evaluate(script);
+            let is_shown = leaders[0].to_string().contains(&id(member)) && leaders[1].is_null();
+            is_shown.then_some(()).ok_or(cards)
+        });
+    };
+    browser.open(&ui.url);
+    await_leader(&mut browser, 0);
+    let cell = format!(
+        "[...document.querySelectorAll('.member dd')].find((dd) => dd.innerText.endsWith('{}'))",
+        id(0)
+    );
+    browser.evaluate(&format!("getSelection().selectAllChildren({cell})"));
+    await_leader(&mut browser, 1);
+    let selected = browser.evaluate("getSelection().getRangeAt(0).toString()");
+    assert!(selected.as_str().unwrap().ends_with(&id(0)), "{selected}");
+}
+
 fn sum(server: &Server, series: &str) -> f64 {
     let metrics = server.metrics();
     let lines = metrics.lines().filter(|line| line.starts_with(series));
@@ -90,6 +119,7 @@ fn page_reads_no_value_of_an_etcd_until_it_is_asked_to() {
     let ui = Ui::start(command(&server, "ui"));
     for (view, texts) in [
         ("keys?prefix=/large/", &["1 key"][..]),
+        ("space?prefix=/large/", &["Read the values"]),
         ("search?text=key", &["1 of 1 key"]),
         ("changes?since=2", &["1 created, 0 changed, 1 deleted"]),
         ("history?key=/small", &["Revision 3"]),

@@ -2,6 +2,7 @@
 
 use super::browser::Browser;
 use super::*;
+use crate::backup::encryption::{RECIPIENT, SAMPLE};
 use crate::backup::harness::{BackupFixture, grant, put, put_leased};
 use ringd_client::proto::{DeleteRangeRequest, RangeRequest};
 use serde_json::json;
@@ -40,7 +41,7 @@ fn fill(server: &Server) -> i64 {
     put_leased(server, "/app/lock", "held", 0xabc)
 }
 
-fn browse_values(browser: &mut Browser, ui: &Ui) {
+fn browse_values(browser: &mut Browser, ui: &Ui, lease: &str) {
     browser.open(&format!("{}#/value?key={SECRET}", ui.url));
     browser.expect("main", &["may be a secret"]);
     browser.click("main", "History");
@@ -51,6 +52,10 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
     }
     browser.click("main", "Show them");
     browser.expect("main:focus", &["-  key: b2xk", "+  key: aHVudGVyMg=="]);
+    browser.click(".version", "Hide");
+    browser.expect("main", &["may show a secret"]);
+    assert!(!browser.text("main").contains("aHVu"));
+    browser.click("main", "Show them");
     browser.click(".tabs", "Value");
     browser.expect(".code.yaml", &["kind: Secret"]);
     browser.click("main", "JSON");
@@ -59,7 +64,7 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
     browser.expect("main", &["may be a secret"]);
 
     browser.open(&format!("{}#/value?key=/app/lock", ui.url));
-    browser.expect("main", &["0000000000000abc", "3600 s"]);
+    browser.expect("main", &["0000000000000abc", lease]);
     browser.click("main", "Show it");
     browser.expect("main", &["held"]);
     browser.open(&format!("{}#/history?key=/app/config", ui.url));
@@ -92,21 +97,15 @@ fn page_through_keys(browser: &mut Browser) {
     browser.expect("#tree [title='/many/199']", &["199"]);
 }
 
-/// Goes through every view that all sources have, and runs the command that restores the odd key.
-fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
+/// Goes through every view that all sources have, and runs the command that restores the odd key. `lease` is
+/// what the source says about the lease of a key.
+fn browse(browser: &mut Browser, ui: &Ui, server: &Server, lease: &str) {
     browser.open(&ui.url);
-    // The page measures once, and a member on a stalled disk does not respond in time.
-    support::wait::until("the space is measured", || {
-        let shown = browser.text("main");
-        if shown.contains("Read the values") {
-            browser.click("main", "Read the values");
-        } else if shown.contains("Not measured") {
-            browser.click("main", "Measure again");
-        }
-        shown.contains("/many/").then_some(()).ok_or(shown)
-    });
+    browser.await_space("/many/");
     browser.expect("main", &["Space by prefix", &format!("/odd/{MARKUP}/")]);
     browser.click(":is(.space, .stored)", "/many/");
+    browser.expect(".view.space", &["/many/"]);
+    browser.click(".tabs", "Keys");
     page_through_keys(browser);
     browser.open(&format!("{}#/keys?prefix=/nothing/", ui.url));
     browser.expect("main", &["This prefix is empty"]);
@@ -116,7 +115,7 @@ fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     "/ONERROR".split_inclusive(|_| true).for_each(|key| browser.press(key));
     browser.press("Enter");
     browser.expect("main", &[ODD_NAME, "1 of 254 keys"]);
-    browse_values(browser, ui);
+    browse_values(browser, ui, lease);
 
     // By keyboard alone, on a fresh page: /app/, /many/, /odd/, its only prefix, and that one's key.
     browser.open("about:blank");
@@ -164,7 +163,7 @@ fn page_shows_a_live_cluster(program: Program, busiest: &str) {
     let mut server = sole_member(program, &[]);
     fill(&server);
     let mut ui = Ui::start(command(&server, "ui"));
-    browse(&mut browser, &ui, &server);
+    browse(&mut browser, &ui, &server, "3600 s");
 
     browser.click("header", "Overview");
     browser.expect("main", &["healthy", "checks passed", "Databases"]);
@@ -222,20 +221,69 @@ fn page_shows_a_snapshot() {
         "--endpoints",
         &server.address(),
     ]));
-    browse(&mut browser, &ui, &server);
+    browse(&mut browser, &ui, &server, "3600 s");
     browser.expect("header", &[&format!("revision {last}")]);
+}
+
+#[test]
+fn page_shows_an_encrypted_continuous_backup() {
+    let Some(mut browser) = Browser::start() else { return };
+    let server = Server::subject(&[]);
+    let mut backup = BackupFixture::of(&server, &["--recipient", RECIPIENT]);
+    let last = fill(&server);
+    backup.wait_for_revision(last);
+    // The backup keeps the history that the cluster compacts.
+    server.compact(last);
+    let line = format!("ui --from={} --identity={SAMPLE}/identity.txt", backup.url);
+    browse(&mut browser, &Ui::start(command(&server, &line)), &server, "abc\n");
+    browser.expect("header", &[&format!("revision {last}")]);
+    backup.stop();
+}
+
+#[test]
+fn nothing_overlaps_or_overflows_on_a_phone() {
+    const FAULTS: &str = "{
+        const boxes = [...document.querySelectorAll('header nav a, #source > *, #theme')]
+            .map((element) => [element.textContent, element.getBoundingClientRect()]);
+        const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+        const covered = boxes.filter(([, box]) => boxes.some(([, other]) => other !== box && overlap(box, other)));
+        const wide = [...document.querySelectorAll('html, header, main')]
+            .filter((element) => element.scrollWidth > element.clientWidth);
+        [...covered.map(([text]) => text), ...wide.map((element) => element.tagName)] }";
+    let Some(mut browser) = Browser::start() else { return };
+    let server = sole_member(Program::Ringd, &[]);
+    fill(&server);
+    let scratch = tempfile::tempdir().unwrap();
+    let snapshot = save(&server, scratch.path());
+    let phone = json!({"width": 375, "height": 667, "deviceScaleFactor": 1, "mobile": false});
+    browser.call("Emulation.setDeviceMetricsOverride", phone);
+    for line in ["ui", &format!("ui --from={snapshot}")] {
+        let ui = Ui::start(command(&server, line));
+        for (view, text) in [
+            ("overview", "Space by prefix"),
+            ("keys", "254 keys"),
+            ("space", "Largest keys"),
+            ("changes?since=2", "created"),
+            ("history?key=/app/config", "Show older versions"),
+        ] {
+            browser.open(&format!("{}#/{view}", ui.url));
+            browser.expect("main", &[text]);
+            assert_eq!(browser.evaluate(FAULTS), json!([]), "{line}: {view}");
+        }
+    }
 }
 
 #[test]
 fn page_says_that_access_is_denied_and_that_the_cluster_is_gone() {
     let Some(mut browser) = Browser::start() else { return };
-    let mut server = Server::subject(&[]);
+    let mut server = sole_member(Program::Ringd, &[]);
     fill(&server);
     restrict(&server);
     let ui = Ui::start(command(&server, "ui --user=app:hunter2"));
     for view in [
         "keys",
         "search?text=a",
+        "space",
         "changes?since=2",
         "live",
         "value?key=/many/001",
@@ -371,6 +419,7 @@ fn keys_and_changes_fail_without_a_quorum() {
         "search?text=key",
         "value?key=/key&reveal=1",
         "history?key=/key",
+        "space",
         "baselines",
         "changes?since=1",
         "change?since=1&key=/key",

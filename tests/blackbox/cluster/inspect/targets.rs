@@ -75,6 +75,57 @@ fn each_program_is_shown_and_reverted_within_a_user_s_permissions() {
 }
 
 #[test]
+fn page_works_with_client_certificates_and_a_login() {
+    let Some(mut browser) = Browser::start() else { return };
+    let authority = CertificateAuthority::new("ca");
+    let files = TlsFiles::of(&authority, &authority.certify("server"));
+    for program in [Program::Ringd, Program::Reference] {
+        let flags = [files.for_clients(), vec!["--bcrypt-cost=4".to_string()]].concat();
+        let mut server = Server::prepare(program, &as_args(&flags));
+        server.set_initial_cluster("one", format!("one={}", server.peer_url()), false);
+        server.spawn().unwrap();
+        server.wait_until_healthy().unwrap();
+        let with_tls = |line: &str| {
+            let mut command = command(
+                &server,
+                &format!("{line} --cacert=ca.crt --cert=server.crt --key=server.key"),
+            );
+            command.current_dir(files.path(""));
+            command
+        };
+        let writes = ["put /app/key old", "put /app/key new", "put /private/key hidden"];
+        for line in writes.into_iter().chain(RESTRICTION) {
+            assert_succeeds(output(&mut with_tls(line)));
+        }
+
+        let ui = Ui::start(with_tls("ui --user=root:root"));
+        browser.open(&ui.url);
+        browser.expect(".members", &[&server.address(), "leader"]);
+        browser.await_space("/private/");
+        browser.expect(".findings", &["passed"]);
+
+        let ui = Ui::start(with_tls("ui --user=app:hunter2"));
+        browser.open(&format!("{}#/space", ui.url));
+        browser.expect("main", &["Access denied"]);
+        browser.open(&format!("{}#/space?prefix=/app/", ui.url));
+        browser.click("main", "Read the values");
+        browser.expect("main", &["11 B in 1 key"]);
+        browser.open(&format!("{}#/changes?prefix=/app/&since=2", ui.url));
+        browser.expect(".summary", &["1 changed", "--cacert=", "--user=app"]);
+        let restore = browser.text(".summary code");
+        browser.click(".tabs", "Live");
+        browser.expect("main", &["Waiting for a change"]);
+        assert_succeeds(output(&mut paste(&restore, "hunter2\ny")));
+        browser.click("main table", "key");
+        browser.click("main", "Show them");
+        browser.expect(".version", &["-value: new\n+value: old"]);
+        let page = browser.text("body");
+        assert!(!page.contains("hunter2") && !page.contains("private"), "{page}");
+        assert_eq!(browser.problems, [""; 0]);
+    }
+}
+
+#[test]
 fn missing_tls_flags_are_named_with_the_certificates_of_this_machine() {
     let Some(mut browser) = Browser::start() else { return };
     let authority = CertificateAuthority::new("ca");
