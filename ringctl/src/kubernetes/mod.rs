@@ -18,5 +18,6 @@ mod sink;
 pub(crate) mod stages;
 pub(crate) mod stored;
 mod wire;
+pub(crate) mod writer;
 mod yaml;
 mod yaml_scalar;

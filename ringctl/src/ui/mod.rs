@@ -83,7 +83,7 @@ impl Ui {
         }))
     }
 
-    async fn open(&self, invocation: &Invocation) -> Result<(Keyspace, Overview<'_>)> {
+    async fn open(&self, invocation: &Invocation) -> Result<(Keyspace, Overview)> {
         let point = self.source.point.parse()?;
         let Some(source) = self.source.open_stored(invocation)? else {
             // The page must also open while the cluster is down, or cannot log anybody in.

@@ -15,33 +15,28 @@ use std::time::Duration;
 const USAGE_DEPTH: u32 = 2;
 const RANKED_KEYS: u32 = 10;
 
-pub(crate) struct Overview<'a> {
+pub(crate) struct Overview {
     name: String,
-    content: Content<'a>,
+    content: Content,
 }
 
-enum Content<'a> {
-    Cluster {
-        dashboard: Box<Dashboard>,
-        /// Makes a dashboard that has measured nothing yet.
-        new_dashboard: Box<dyn Fn() -> Result<Dashboard> + 'a>,
-    },
+enum Content {
+    Cluster(Box<Dashboard>),
     /// A file or a backup does not change, so its page is made once.
-    Stored { revision: i64, html: String },
+    Stored {
+        revision: i64,
+        html: String,
+    },
 }
 
-impl<'a> Overview<'a> {
+impl Overview {
     pub(super) fn of_cluster(
         connector: Connector,
-        flags: &'a ExaminationFlags,
+        flags: &ExaminationFlags,
         timeout: Option<Duration>,
     ) -> Result<Self> {
         let name = connector.endpoints.join(", ");
-        let new_dashboard = Box::new(move || Dashboard::new(connector.clone(), flags, timeout));
-        let content = Content::Cluster {
-            dashboard: Box::new(new_dashboard()?),
-            new_dashboard,
-        };
+        let content = Content::Cluster(Box::new(Dashboard::new(connector, flags, timeout)?));
         Ok(Overview { name, content })
     }
 
@@ -78,7 +73,7 @@ impl<'a> Overview<'a> {
 
     pub(super) fn source(&self) -> Value {
         let revision = match &self.content {
-            Content::Cluster { .. } => None,
+            Content::Cluster(_) => None,
             Content::Stored { revision, .. } => Some(revision.to_string()),
         };
         json!({"name": printable(self.name.as_bytes()), "is_live": revision.is_none(), "revision": revision})
@@ -86,7 +81,7 @@ impl<'a> Overview<'a> {
 
     pub(super) async fn obstacles(&self) -> Result<Vec<String>> {
         match &self.content {
-            Content::Cluster { dashboard, .. } => dashboard.obstacles().await,
+            Content::Cluster(dashboard) => dashboard.obstacles().await,
             Content::Stored { .. } => Ok(Vec::new()),
         }
     }
@@ -95,14 +90,11 @@ impl<'a> Overview<'a> {
     pub(super) async fn part(&self, name: &str, is_asked: bool) -> Result<Value> {
         match (&self.content, name) {
             (Content::Stored { html, .. }, _) => Ok(json!({"stored": html})),
-            (Content::Cluster { dashboard, .. }, "members") => dashboard.members().await,
-            (Content::Cluster { dashboard, .. }, "load") => dashboard.load(is_asked).await,
-            (Content::Cluster { dashboard, .. }, "findings") => dashboard.findings().await,
-            // A dashboard keeps its measurement, which would contradict the members' present state.
-            (Content::Cluster { new_dashboard, .. }, "space") => {
-                Ok(json!({"space": new_dashboard()?.space(is_asked).await?}))
-            }
-            (Content::Cluster { .. }, _) => Err(Failure::bad_arguments("the overview has no such part")),
+            (Content::Cluster(dashboard), "members") => dashboard.members().await,
+            (Content::Cluster(dashboard), "load") => dashboard.load(is_asked).await,
+            (Content::Cluster(dashboard), "findings") => dashboard.findings().await,
+            (Content::Cluster(dashboard), "space") => Ok(json!({"space": dashboard.space(is_asked).await?})),
+            (Content::Cluster(_), _) => Err(Failure::bad_arguments("the overview has no such part")),
         }
     }
 }

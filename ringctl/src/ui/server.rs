@@ -66,19 +66,19 @@ const HEADERS: [(&str, &str); 5] = [
 /// The pause after a failed accept, as for a lack of descriptors.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
-pub(crate) struct Site<'a> {
+pub(crate) struct Site {
     pub token: String,
     keyspace: Keyspace,
     against: Option<Against>,
-    overview: Overview<'a>,
+    overview: Overview,
     command: RevertCommand,
 }
 
-impl<'a> Site<'a> {
+impl Site {
     pub(super) fn new(
         keyspace: Keyspace,
         against: Option<Against>,
-        overview: Overview<'a>,
+        overview: Overview,
         command: RevertCommand,
     ) -> Result<Self> {
         let mut random = [0; TOKEN_BYTES];

@@ -5,7 +5,6 @@ mod flow_schema;
 mod measurement;
 mod sample;
 mod screen;
-mod writer;
 mod writes;
 
 use super::endpoint::select_endpoints;

@@ -1,8 +1,8 @@
 //! Sums a sample of writes by key, field manager and prefix. No part of a value is kept, except its writer's names.
 
 use super::sample::{Accuracy, Sample};
-use super::writer::Writer;
 use crate::columns::shorten;
+use crate::kubernetes::writer::Writer;
 use crate::online::load::{SortOrder, TextTable, rate, table};
 use crate::table::size;
 use ringd_client::proto::{Event, KeyValue, event::EventType};

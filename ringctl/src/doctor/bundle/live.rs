@@ -134,7 +134,6 @@ pub(crate) struct Dashboard {
     methods: RefCell<String>,
     samples: RefCell<VecDeque<Sample>>,
     examined: RefCell<Option<Examined>>,
-    space: Mutex<Option<String>>,
 }
 
 impl Dashboard {
@@ -156,7 +155,6 @@ impl Dashboard {
             methods: RefCell::default(),
             samples: RefCell::default(),
             examined: RefCell::default(),
-            space: Mutex::default(),
         })
     }
 
@@ -333,12 +331,8 @@ impl Dashboard {
         Ok(response)
     }
 
-    /// The result is kept, and measured again with `is_asked`. Only then are the values of an etcd read.
+    /// The values of an etcd are read only with `is_asked`.
     pub(crate) async fn space(&self, is_asked: bool) -> Result<String> {
-        let mut kept = self.space.lock().await;
-        if let Some(html) = kept.as_ref().filter(|_| !is_asked) {
-            return Ok(html.clone());
-        }
         let cluster_probe = self.cluster_probe(CLUSTER_PROBE_AGE_MAX).await?;
         if !is_asked && Space::needs_scan(&cluster_probe) {
             let note = "etcd reports no sizes. Measuring them reads every value, with pauses.";
@@ -346,7 +340,7 @@ impl Dashboard {
         }
         let mut space = Space::fetch_all(&cluster_probe, self.explicit_timeout.unwrap_or(SPACE_TIMEOUT)).await;
         space.note += &format!(", as of {}", page::time());
-        Ok(kept.insert(page::space_by_prefix(&space)).clone())
+        Ok(page::space_by_prefix(&space))
     }
 }
 

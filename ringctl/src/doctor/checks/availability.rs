@@ -67,7 +67,7 @@ const LIMITED: Condition = Condition {
     severity: Severity::Warning,
     summary: "A flow is being limited",
     cure: "Find the client with `ringctl top --cluster` and slow it down, or give it more in --flow-rate-limits or \
-           --flow-weights.",
+           --flow-weights. Under Kubernetes, use a FlowSchema instead of a rate limit.",
     runbook: "docs/runbooks/overload.md",
 };
 
