@@ -7,7 +7,7 @@ use super::first_read::{FirstRead, ObservedSocket};
 use super::tcp::connect_tcp;
 use super::tls::{TlsContext, TlsOptions, TlsTarget};
 use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW, TLS_WARNING_INTERVAL};
-use crate::texts::CA_CERTIFICATE;
+use crate::texts::{CA_CERTIFICATE, MAY_BE_WAITING};
 use crate::{Error, Result};
 use http::uri::{Authority, Scheme};
 use hyper::client::conn::http2;
@@ -197,12 +197,12 @@ impl Dialer {
     }
 }
 
-/// etcd closes a connection without an alert if only one side uses TLS, or if a CRL lists the client. So does a proxy
-/// without a backend, so the cause is not certain.
+/// etcd closes a connection without an alert if only one side uses TLS, or if a CRL lists the client. So do a proxy
+/// without a backend and a member that has not joined its cluster, so the cause is not certain.
 fn explain_closure(target: &DialTarget, problem: &str) -> String {
     let advice = match target.tls {
-        Some(_) => "check that the server uses TLS on this port, and has not revoked the client's certificate",
-        None => &format!("if the server expects TLS, use https:// and its {CA_CERTIFICATE}"),
+        Some(_) => format!("it {MAY_BE_WAITING}, lack TLS on this port, or have revoked the client's certificate"),
+        None => format!("unless the server expects TLS, it {MAY_BE_WAITING}"),
     };
     format!("closed before any response ({problem}); {advice}")
 }

@@ -11,7 +11,7 @@ use crate::progress::Activity;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };
-use ringd_client::{Client, Reason};
+use ringd_client::{Client, Error, Reason};
 use std::time::Instant;
 
 #[derive(clap::Args)]
@@ -125,19 +125,31 @@ async fn health(connector: &Connector, printer: Printer, endpoints: Vec<String>)
 
 async fn check_health(connector: Connector, endpoint: String) -> EndpointHealth {
     let (took, error) = match connector.connect().await {
-        Err(failure) => (String::new(), failure.message),
+        Err(failure) => {
+            connector.explain(&failure).await;
+            (String::new(), failure.message)
+        }
         Ok(client) => {
             let started = Instant::now();
             let read = client.call(RangeRequest::key("health")).await;
             let took = go::format_duration(started.elapsed());
             match read {
                 // Permission denied counts as healthy: a member checks permissions only after ReadIndex succeeds.
-                Err(error) if error.reason() != Some(Reason::PermissionDenied) => (took, describe(error)),
+                Err(error) if error.reason() != Some(Reason::PermissionDenied) => {
+                    (took, explain(&connector, error).await)
+                }
                 _ => (took, describe_alarms(&client).await),
             }
         }
     };
     EndpointHealth { endpoint, took, error }
+}
+
+/// Returns etcdctl's text for the error of one endpoint, and logs its cause.
+async fn explain(connector: &Connector, error: Error) -> String {
+    let failure = Failure::from(error);
+    connector.explain(&failure).await;
+    failure.message
 }
 
 /// Describes the active alarms. Returns an empty text if there are none.
@@ -158,7 +170,7 @@ async fn status(connector: &Connector, printer: Printer, endpoints: Vec<String>,
     let (mut statuses, mut result) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
         let client = connector.to(&endpoint).connect().await?;
-        match client.call(StatusRequest {}).await.map_err(describe) {
+        match client.call(StatusRequest {}).await {
             Ok(response) => {
                 let roles = match program {
                     Program::Ringctl => MemberRaftRoles::fetch(&client).await,
@@ -172,6 +184,7 @@ async fn status(connector: &Connector, printer: Printer, endpoints: Vec<String>,
                 });
             }
             Err(error) => {
+                let error = explain(&connector.to(&endpoint), error).await;
                 stderr_line!("Failed to get the status of endpoint {endpoint} ({error})");
                 result = Err(Failure::silent(exit::ERROR));
             }
@@ -184,9 +197,10 @@ async fn hash(connector: &Connector, printer: Printer, endpoints: Vec<String>, r
     let (mut hashes, mut result) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
         let client = connector.to(&endpoint).connect().await?;
-        match client.call(HashKvRequest { revision }).await.map_err(describe) {
+        match client.call(HashKvRequest { revision }).await {
             Ok(response) => hashes.push(EndpointHash { endpoint, response }),
             Err(error) => {
+                let error = explain(&connector.to(&endpoint), error).await;
                 stderr_line!("Failed to get the hash of endpoint {endpoint} ({error})");
                 result = Err(Failure::error(error));
             }

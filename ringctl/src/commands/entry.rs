@@ -27,6 +27,9 @@ fn run(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> Resu
         invocation.check_cluster().await?;
         command.run(&invocation).await
     });
+    if let (Err(failure), Some(connector)) = (&result, invocation.connector.get()) {
+        runtime.block_on(connector.explain(failure));
+    }
     // Dropping the runtime would wait for a pending read of standard input.
     runtime.shutdown_background();
     result

@@ -3,7 +3,7 @@
 use super::cli::GlobalFlags;
 use super::failure::{Failure, Result, exit};
 use super::http::Origin;
-use super::{go, readiness, terminal, tls_check};
+use super::{go, log, readiness, terminal, tls_check};
 use ringd_client::{Client, ClientBuilder, Error};
 use ringd_reactor::lookup;
 use ringd_reactor::lookup::dns::Resolver;
@@ -170,6 +170,21 @@ impl Connector {
         let logs_in = matches!(self.credentials, Credentials::Password { .. });
         let code = if logs_in { exit::BAD_CONNECTION } else { exit::ERROR };
         Err(Failure::new(code, problem))
+    }
+
+    /// Logs why the endpoints have refused the connection of a failed call, if that call could not tell. ringctl's own
+    /// commands have said so already.
+    pub(crate) async fn explain(&self, failure: &Failure) {
+        if !failure.is_unexplained || self.globals.is_own_command {
+            return;
+        }
+        let (tls, readiness) = tokio::join!(
+            tls_check::explain_all(&self.endpoints, &self.tls, Instant::now() + TLS_CHECK_TIMEOUT),
+            readiness::explain_all(&self.endpoints, &self.tls),
+        );
+        if let Some(cause) = tls.or(readiness) {
+            log::warn("failed to connect", &[("cause", &cause)]);
+        }
     }
 
     /// Like [`Self::connect_lazily`], for a caller that checks TLS itself.

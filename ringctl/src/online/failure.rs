@@ -1,7 +1,7 @@
 //! The failure of a command, with etcdctl's error text and exit code.
 
 use super::log;
-use ringd_client::texts::{CA_CERTIFICATE, CLIENT_CERTIFICATE};
+use ringd_client::texts::{CA_CERTIFICATE, CLIENT_CERTIFICATE, MAY_BE_WAITING};
 use ringd_client::{Code, Error, Reason};
 use std::process::ExitCode;
 
@@ -46,6 +46,8 @@ pub(crate) struct Failure {
     /// The error text to print; empty if the cause has already been printed.
     pub message: String,
     pub kind: FailureKind,
+    /// Whether a server has refused the connection without saying why, so that only a probe finds the cause.
+    pub is_unexplained: bool,
 }
 
 /// The causes that callers tell apart.
@@ -80,6 +82,7 @@ impl Failure {
             code,
             message: message.into(),
             kind: FailureKind::Other,
+            is_unexplained: false,
         }
     }
 
@@ -123,7 +126,14 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let kind = FailureKind::of(&error);
-        Failure::error(describe(error)).with_kind(kind)
+        let is_unexplained = error
+            .status()
+            .is_some_and(|status| status.message().contains(MAY_BE_WAITING));
+        Failure {
+            kind,
+            is_unexplained,
+            ..Failure::error(describe(error))
+        }
     }
 }
 

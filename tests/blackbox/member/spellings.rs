@@ -112,20 +112,19 @@ fn missing_tls_flags_are_named() {
             (&plain, " --cacert=ca.crt", ["TLS on this port", "deadline exceeded"]),
         ] {
             // The timeout can end the command at any stage of its dial, before the cause is known.
-            let output = wait::until(expected[0], || {
+            wait::until(expected[0], || {
                 let output = online(
                     server,
                     &files.path(""),
                     &format!("get k --command-timeout=300ms{flags}"),
                 );
                 output.expect(1, &[]);
-                if output.output.contains(expected[0]) {
+                if expected.iter().all(|text| output.output.contains(text)) {
                     Ok(output)
                 } else {
                     Err(output)
                 }
             });
-            output.expect(1, &expected);
         }
     }
 }

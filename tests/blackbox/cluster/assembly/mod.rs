@@ -471,3 +471,35 @@ fn invalid_flags_are_named() {
         ProcessOutput::of(server.command(Program::Ringd)).expect(2, &[problem]);
     }
 }
+
+#[test]
+fn commands_name_the_peers_that_a_member_waits_for_and_no_ca() {
+    let authority = CertificateAuthority::new("ca");
+    let files = TlsFiles::of(&authority, &authority.certify("server"));
+    let client_flags = [("cacert", "ca.crt"), ("cert", "server.crt"), ("key", "server.key")];
+    let client_flags = client_flags.map(|(flag, file)| format!("--{flag}={}", files.path(file).display()));
+    for (server_flags, client_flags) in [(Vec::new(), &[][..]), (files.for_clients(), &client_flags[..])] {
+        let mut pods = Pods::prepare(2, &as_args(&server_flags));
+        pods.start(0..1, 2);
+        let endpoints = format!("--endpoints={}", pods.0[0].address());
+        for command in [
+            "endpoint health",
+            "endpoint status",
+            "endpoint health --user=a:b",
+            "get key",
+        ] {
+            let mut arguments = vec![&endpoints, "--command-timeout=300ms", "--dial-timeout=300ms"];
+            arguments.extend(command.split(' ').chain(client_flags.iter().map(String::as_str)));
+            // A timeout can end the command before its first connection.
+            wait::until(command, || {
+                let output = ringctl(&arguments).output;
+                assert!(
+                    !output.contains("cacert") && !output.contains("CA certificate"),
+                    "{output}"
+                );
+                let is_explained = output.contains("the member is not ready") && output.contains("pod-1");
+                is_explained.then_some(()).ok_or(output)
+            });
+        }
+    }
+}
