@@ -8,8 +8,8 @@
 //! * 8 bits that count the switchovers. Alarms have no epoch, so this keeps an undo from disarming a later one.
 
 use crate::safeguard::Safeguard;
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 
-const CLUSTER_BITS: u64 = 0xffff_fff0_0000_0000;
 const RANDOM_BITS: u64 = 0x0000_000f_ffff_ff00;
 const ATTEMPT_BITS: u64 = 0x0000_0000_0000_00ff;
 
@@ -23,7 +23,7 @@ pub(crate) struct StandbyIdentity {
 
 /// Whether `id` is this cluster ID, or a fence ID of a cluster that has it.
 pub(super) fn names_cluster(id: u64, cluster_id: u64) -> bool {
-    (id ^ cluster_id) & CLUSTER_BITS == 0
+    ClusterIdPrefix::of(id) == ClusterIdPrefix::of(cluster_id)
 }
 
 impl StandbyIdentity {
@@ -35,7 +35,7 @@ impl StandbyIdentity {
     pub(super) fn next_fence_id(self) -> u64 {
         match self.fence_id {
             _ if !Safeguard::UniqueFences.is_enabled() => self.cluster_id,
-            0 => (self.cluster_id & CLUSTER_BITS) | (rand::random::<u64>() & RANDOM_BITS) | 1,
+            0 => (self.cluster_id & ClusterIdPrefix::MASK) | (rand::random::<u64>() & RANDOM_BITS) | 1,
             last if !Safeguard::AlarmPerAttempt.is_enabled() => last,
             last => (last & !ATTEMPT_BITS) | (last.wrapping_add(1) & ATTEMPT_BITS),
         }

@@ -20,6 +20,7 @@ use ringd_client::proto::admin::{Fence, StandbyChangeRequest};
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::{AlarmRequest, AlarmType, HashKvRequest, LeaseLeasesRequest};
 use ringd_client::{Client, Reason};
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -311,7 +312,7 @@ impl<'a, C: Connection> Switchover<'a, C> {
     }
 
     fn already_fenced(&self, id: u64) -> Error {
-        let mut reason = format!("the source is already fenced for cluster {id:x}");
+        let mut reason = format!("the source is already fenced for cluster {}", ClusterIdPrefix::of(id));
         if names_cluster(id, self.destination.get().cluster_id) {
             reason += ", which is another standby with the destination's cluster ID";
         }
@@ -360,9 +361,9 @@ impl<'a, C: Connection> Switchover<'a, C> {
                 Err(self.already_fenced(fence.destination_id))
             }
             Some(fence) => Err(Error::Refused(format!(
-                "some of these keys are already fenced for cluster {:x}, so they cannot move to the \
+                "some of these keys are already fenced for cluster {}, so they cannot move to the \
                  destination too; once no client uses them here, remove that fence with `ringctl promote --prefix`",
-                fence.destination_id
+                ClusterIdPrefix::of(fence.destination_id)
             ))),
             None => Ok(()),
         }

@@ -4,7 +4,7 @@
 use super::database::Database;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::{Fence, StandbyState};
-use ringd_state_machine::state::standby::StandbyTracker;
+use ringd_state_machine::state::standby::{ClusterIdPrefix, StandbyTracker};
 
 /// Warns of the role and the fences in a database. If they are unreadable, so is the database for its command.
 pub(super) fn warn_of_database(database: &mut Database) {
@@ -14,9 +14,9 @@ pub(super) fn warn_of_database(database: &mut Database) {
 pub(super) fn warn_of_state(state: &StandbyState) {
     if let Some(source) = &state.source {
         stderr_line!(
-            "Warning: the data is from a standby of cluster {:x}, and that role is dropped: the restored cluster takes \
+            "Warning: the data is from a standby of cluster {}, and that role is dropped: the restored cluster takes \
              writes. Give it clients only if the source is lost",
-            source.cluster_id
+            ClusterIdPrefix::of(source.cluster_id)
         );
     }
     state.fences.iter().for_each(warn);
@@ -33,8 +33,8 @@ pub(super) fn warn(fence: &Fence) {
         _ => format!("the keys under {}", prefixes.join(", ")),
     };
     stderr_line!(
-        "Warning: a switchover has moved {keys} to cluster {:x}, and the fence is dropped: the restored cluster takes \
+        "Warning: a switchover has moved {keys} to cluster {}, and the fence is dropped: the restored cluster takes \
          writes to them too. Give it clients only if that destination is lost",
-        fence.destination_id
+        ClusterIdPrefix::of(fence.destination_id)
     );
 }

@@ -19,6 +19,7 @@ use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
 use ringd_state_machine::state::compare::needs_values;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::prefetch::likely_key;
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use ringd_state_machine::state::{self, ApplyProgress, State, legacy, quota};
 use ringd_storage::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use ringd_storage::wal::AppendDurabilityTicket;
@@ -248,7 +249,7 @@ fn txn_may_take_long(txn: &TxnRequest) -> bool {
 pub(crate) fn log_standby_change(change: &StandbyChangeRequest, state: &State) {
     tracing::info!(
         action = change.action().as_str_name(),
-        "other-cluster-id" = format_args!("{:x}", change.cluster_id),
+        "other-cluster-id" = %ClusterIdPrefix::of(change.cluster_id),
         role = state.standby().role().name(),
         revision = state.readable().revision,
         "applied a change of the cluster's role or fences"

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use ringd_client::proto::WatchCreateRequest;
 use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::admin::{ReplicatedChanges, StandbyChangeRequest, StandbySource};
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use ringd_state_machine::state::standby::normalize_prefixes;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -92,7 +93,8 @@ impl<'a, C: Connection> Replicator<'a, C> {
             None => return Err(Error::Displaced),
             Some(source) if names_cluster(source.cluster_id, source_id) => source.cluster_id,
             Some(source) => {
-                let reason = format!("the source's cluster ID is {source_id:x}, not {:x}", source.cluster_id);
+                let followed = ClusterIdPrefix::of(source.cluster_id);
+                let reason = format!("the source's cluster ID is {source_id:x}, not {followed}");
                 return Err(Error::Diverged(reason));
             }
         };

@@ -9,6 +9,7 @@ use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};
 use ringd_log_core::recovery_bump;
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::ffi::OsString;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -57,8 +58,9 @@ impl Promote {
         };
         if !self.yes {
             let question = format!(
-                "This does not stop cluster {other_id:x} from accepting writes, and those after revision {} are not \
-                 here. Open this cluster?",
+                "This does not stop cluster {} from accepting writes, and those after revision {} are not here. \
+                 Open this cluster?",
+                ClusterIdPrefix::of(other_id),
                 status.revision
             );
             target.confirm(&question).await?;
@@ -90,8 +92,8 @@ impl Promote {
             ));
         }
         if !self.yes {
-            let id = fence.destination_id;
-            let question = format!("Accept writes to {keys} here again, although cluster {id:x} may too?");
+            let id = ClusterIdPrefix::of(fence.destination_id);
+            let question = format!("Accept writes to {keys} here again, although cluster {id} may too?");
             target.confirm(&question).await?;
         }
         standby::unfence(client, status.state.epoch, fence.destination_id).await?;

@@ -7,6 +7,7 @@ use crate::online::log;
 use crate::online::permissions::check_source;
 use crate::online::terminal::{self, StopSignals};
 use ringd_backup::standby::{self, RoleStatus};
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 
@@ -63,8 +64,11 @@ fn print_status(status: &RoleStatus, alarm_fences: &[u64]) -> Result {
     let role = match &status.state.source {
         Some(source) => {
             let phase = if source.is_copying { ", in its initial copy" } else { "" };
-            let (source_id, keys) = (source.cluster_id, describe(&source.prefixes));
-            format!("a standby of cluster {source_id:x} for {keys}{phase}")
+            let source_id = ClusterIdPrefix::of(source.cluster_id);
+            format!(
+                "a standby of cluster {source_id} for {}{phase}",
+                describe(&source.prefixes)
+            )
         }
         None if is_fenced || !alarm_fences.is_empty() => "fenced".to_string(),
         None => "open".to_string(),
@@ -73,13 +77,17 @@ fn print_status(status: &RoleStatus, alarm_fences: &[u64]) -> Result {
     if status.is_stale && status.state.source.as_ref().is_some_and(|source| !source.is_copying) {
         terminal::write_line("It is not following its source, and refuses linearizable reads")?;
     }
-    for id in alarm_fences {
+    for id in alarm_fences.iter().copied().map(ClusterIdPrefix::of) {
         terminal::write_line(format!(
-            "Fenced for cluster {id:x} by an alarm, which `alarm disarm` removes"
+            "Fenced for cluster {id} by an alarm, which `alarm disarm` removes"
         ))?;
     }
     status.state.fences.iter().try_for_each(|fence| {
-        let (keys, id, revision) = (describe(&fence.prefixes), fence.destination_id, fence.revision);
-        terminal::write_line(format!("Fenced at revision {revision} for cluster {id:x}: {keys}"))
+        let keys = describe(&fence.prefixes);
+        let id = ClusterIdPrefix::of(fence.destination_id);
+        terminal::write_line(format!(
+            "Fenced at revision {} for cluster {id}: {keys}",
+            fence.revision
+        ))
     })
 }

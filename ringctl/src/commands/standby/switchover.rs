@@ -7,6 +7,7 @@ use crate::online::log;
 use crate::online::permissions::check_source;
 use crate::online::terminal;
 use ringd_backup::standby::{FenceKind, Switchover, SwitchoverOptions, SwitchoverStep};
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -63,8 +64,8 @@ impl SwitchoverArgs {
         }
         if self.undo {
             switchover.undo(limit).await?;
-            return terminal::write_line(match switchover.other_fence {
-                Some(id) => format!("The source stays fenced for cluster {id:x}; the destination is still its standby"),
+            return terminal::write_line(match switchover.other_fence.map(ClusterIdPrefix::of) {
+                Some(id) => format!("The source stays fenced for cluster {id}; the destination is still its standby"),
                 None => "The source accepts writes, and the destination is still its standby".to_string(),
             });
         }

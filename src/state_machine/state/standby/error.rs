@@ -1,5 +1,6 @@
 //! The errors of standby clusters and fences.
 
+use super::cluster_id::ClusterIdPrefix;
 use crate::fields::Malformed;
 use crate::state_table::ClusterRole;
 
@@ -25,9 +26,9 @@ pub enum StandbyError {
     NotEmpty,
     #[error("the cluster is not a standby cluster")]
     NotStandby,
-    #[error("the cluster is the standby of cluster {0:x}, or has other prefixes")]
+    #[error("the cluster is the standby of cluster {}, or has other prefixes", ClusterIdPrefix::of(*.0))]
     OtherSource(u64),
-    #[error("these keys are already fenced for cluster {0:x}")]
+    #[error("these keys are already fenced for cluster {}", ClusterIdPrefix::of(*.0))]
     OtherDestination(u64),
     #[error("lease {0:x} has keys both inside and outside the prefixes, but can be kept alive in only one cluster")]
     SharedLease(i64),

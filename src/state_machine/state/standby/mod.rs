@@ -25,12 +25,14 @@
 //!   etcd's database format.
 
 mod check;
+mod cluster_id;
 pub(super) mod encoded;
 pub(super) mod error;
 mod fence;
 mod stored;
 
 pub(super) use check::ChangesCheck;
+pub use cluster_id::ClusterIdPrefix;
 pub use error::StandbyError;
 pub use fence::{covers, normalize_prefixes};
 pub use stored::{decode_standby, stored_role};

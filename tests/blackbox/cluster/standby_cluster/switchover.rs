@@ -176,3 +176,24 @@ fn each_cluster_has_its_own_tls_flags() {
     let found = assert_succeeds(run(&destination, &format!("get key {}", tls(&destination_tls, ""))));
     assert_eq!(found.out, "key\nsecret\n");
 }
+
+#[test]
+fn messages_name_the_other_cluster_by_its_id_and_not_by_the_fence() {
+    let (first, second) = pair(Program::Ringd);
+    drop(Replicator::synced(&first, &second, ""));
+    assert_succeeds(switchover(&first, &second, "--yes"));
+    let assert_names_second = |line: &str, words: &str| {
+        let output = run(&first, line);
+        let text = output.out + &output.error;
+        let (_, rest) = text.split_once(words).unwrap_or_else(|| panic!("{text}"));
+        let (digits, _) = rest.split_once("...").unwrap_or_else(|| panic!("{text}"));
+        let id = format!("{:x}", cluster_id(&second));
+        assert_eq!(digits, &id[..id.len() - 9], "{text}");
+    };
+    assert_names_second("replicate --status", "for cluster ");
+    assert_names_second("promote", "does not stop cluster ");
+    // The former source now follows the ID of its fence.
+    drop(Replicator::synced(&second, &first, ""));
+    assert_names_second("replicate --status", "a standby of cluster ");
+    assert_names_second("promote", "does not stop cluster ");
+}
