@@ -66,7 +66,10 @@ enum RecordError {
 enum EntryError {
     #[error("has the unsupported type {0}")]
     UnsupportedType(u64),
-    #[error("writes to the v2 store, {remedy}", remedy = legacy::V2_REMEDY)]
+    #[error(
+        "writes to the v2 store, which neither ringd nor etcd 3.7 has; stop the v2 clients, and run etcd 3.5 with \
+         --snapshot-count=1 until it has written a snapshot"
+    )]
     V2Write,
     #[error(
         "is not a v3 request: {0}. The likely cause is a user or role name that is not UTF-8: start etcd, delete that \

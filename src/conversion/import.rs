@@ -28,6 +28,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The names of the empty segment that etcd keeps ready.
 pub(super) const PREALLOCATED_SEGMENTS: [&str; 2] = ["0.tmp", "1.tmp"];
+/// The file in `member/snap` that keeps the v2 keys. etcd 3.7 ignores them too, but ringd deletes the saved `.snap`
+/// files, which may have their only copy.
+const V2_KEYS_FILE: &str = "v2-keys.json";
 
 /// The parameters of an import.
 #[derive(Clone, Copy, Debug)]
@@ -191,6 +194,8 @@ pub(super) fn check_empty_database(directories: &SnapAndWalDirs) -> Result<(), C
 pub(super) struct EtcdMember {
     pub database: EtcdDatabase,
     membership: Membership,
+    /// The contents of [`V2_KEYS_FILE`].
+    v2_keys: Option<String>,
     pub log: RaftLog,
     pub version: MinorVersion,
     segments: Vec<SegmentName>,
@@ -206,11 +211,18 @@ impl EtcdMember {
         checks::check_accounts(&database)?;
         let state = &database.state;
         let continuation = wal.continuation(&directories.wal, &database)?;
-        let membership = match state.index {
-            0 => Membership::default(),
-            _ => membership(directories, &database, &wal, &continuation)?,
+        let (membership, v2_keys) = match state.index {
+            0 => (Membership::default(), None),
+            _ => membership_and_v2_keys(directories, &database, &wal, &continuation)?,
         };
-        let warnings = warnings(directories, &database, &wal, &continuation)?;
+        let mut warnings = warnings(directories, &database, &wal, &continuation)?;
+        if v2_keys.is_some() {
+            let copy = directories.snap.join(V2_KEYS_FILE);
+            warnings.push(format!(
+                "the v2 store has keys, which neither ringd nor etcd 3.7 serves; the import copies them to {}",
+                copy.display()
+            ));
+        }
         if continuation.is_database_ahead {
             wal.entries.clear();
         }
@@ -237,6 +249,7 @@ impl EtcdMember {
             version,
             database,
             membership,
+            v2_keys,
             log,
             segments: wal.segments,
             wal_end: wal.end.offset,
@@ -294,6 +307,9 @@ impl EtcdMember {
             self.log
                 .write(staging, &self.segments, self.wal_end, WAL_CAPACITY_STEP_BYTES)?;
             origin::write(staging, self.version)?;
+            if let Some(keys) = &self.v2_keys {
+                staging.files.write(&staging.snap.join(V2_KEYS_FILE), keys.as_bytes())?;
+            }
             let imported = source.write(&staging.snap, progress)?;
             staging.files.write(&staging.database(), &layout::guard())?;
             Ok((
@@ -377,16 +393,16 @@ fn check_unapplied_changes(
     }
 }
 
-/// The membership at the database's applied index.
-fn membership(
+/// The membership at the database's applied index, and the v2 keys of the last snapshot.
+fn membership_and_v2_keys(
     directories: &SnapAndWalDirs,
     database: &EtcdDatabase,
     wal: &EtcdWal,
     continuation: &WalAfterAppliedIndex,
-) -> Result<Membership, ConversionError> {
+) -> Result<(Membership, Option<String>), ConversionError> {
     let state = &database.state;
     let base = &continuation.base;
-    // From 3.6 on etcd refuses v2 keys, and reads nothing from the v2 store.
+    // From 3.6 on etcd writes no v2 keys, and reads nothing from the v2 store.
     let file = match state.storage_version.is_none() || base.conf_state.is_none() {
         true => snapshot_file::read(directories, base)?,
         false => None,
@@ -406,9 +422,10 @@ fn membership(
         entries: &wal.entries[..wal.entries.partition_point(|entry| entry.index <= last)],
         is_database_ahead: continuation.is_database_ahead,
     };
-    sources.resolve().map_err(|problem| {
+    let membership = sources.resolve().map_err(|problem| {
         let database = database.path.display();
         let problem = format!("cannot determine the membership from this WAL and {database}: {problem}");
         invalid(&directories.wal, problem)
-    })
+    })?;
+    Ok((membership, store.keys))
 }

@@ -52,15 +52,18 @@ fn path(directory: &Path, snapshot: &Snapshot) -> PathBuf {
     directory.join(format!("{:016x}-{:016x}.snap", snapshot.term, snapshot.index))
 }
 
-/// Reads the file of a snapshot record, if there is one. Fails if it holds v2 keys, which the import would lose.
+/// Reads the file of a snapshot record, if there is one.
 pub(super) fn read(directories: &SnapAndWalDirs, snapshot: &Snapshot) -> Result<Option<SnapshotFile>, ConversionError> {
     let path = path(&directories.snap, snapshot);
     let Some(bytes) = directories.files.read(&path, SNAPSHOT_FILE_BYTES_MAX + 1)? else {
         return Ok(None);
     };
-    let v2_data = || invalid(&path, format!("it holds keys of the v2 store, {}", legacy::V2_REMEDY));
     if bytes.len() as u64 > SNAPSHOT_FILE_BYTES_MAX {
-        return Err(v2_data());
+        let problem = format!(
+            "it is too large, because of keys of the v2 store, {}",
+            legacy::V2_REMEDY
+        );
+        return Err(invalid(&path, problem));
     }
     let corrupt = |reason: &dyn std::fmt::Display| invalid(&path, format!("corrupt snapshot file: {reason}"));
     let envelope = bounded::decode::<SnapshotFileEnvelope>(&bytes[..]).map_err(|error| corrupt(&error))?;
@@ -70,10 +73,7 @@ pub(super) fn read(directories: &SnapAndWalDirs, snapshot: &Snapshot) -> Result<
     let found = bounded::decode::<RaftSnapshot>(&envelope.data[..]).map_err(|error| corrupt(&error))?;
     let conf_state = ConfState::decode(&found.metadata.conf_state).map_err(|error| corrupt(&error))?;
     let store = V2Store::decode(&found.data).map_err(|error| corrupt(&error))?;
-    match store.has_keys {
-        true => Err(v2_data()),
-        false => Ok(Some(SnapshotFile { conf_state, store })),
-    }
+    Ok(Some(SnapshotFile { conf_state, store }))
 }
 
 /// Writes the file for a snapshot record, without syncing it.

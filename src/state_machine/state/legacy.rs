@@ -111,8 +111,8 @@ pub fn is_key_write(entry: &[u8]) -> bool {
 pub struct V2Store {
     pub members: BTreeMap<u64, Member>,
     pub removed: BTreeSet<u64>,
-    /// Whether clients have stored keys in the v2 store.
-    pub has_keys: bool,
+    /// The tree of the clients' keys, in the store's JSON, if there are any.
+    pub keys: Option<String>,
 }
 
 impl V2Store {
@@ -139,7 +139,7 @@ impl V2Store {
         Ok(V2Store {
             members,
             removed: (children("0/Children/removed_members").filter_map(|(name, _)| id(name))).collect(),
-            has_keys: children("1").next().is_some(),
+            keys: (children("1").next()).map(|_| store["Root"]["Children"]["1"].to_string()),
         })
     }
 }

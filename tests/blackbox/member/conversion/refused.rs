@@ -18,7 +18,7 @@ use support::conversion::{copy_over, dry_run, import, ringctl};
 use support::exited::ProcessOutput;
 use support::mount::MountedFileSystem;
 use support::server::{Program, Server, tool};
-use support::{http, incompressible};
+use support::{http, incompressible, wait};
 
 pub fn expect_import_fails(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
@@ -123,28 +123,40 @@ fn corrupt_ringd_files_are_not_exported() {
     }
 }
 
+/// etcd 3.7 ignores `--v2-deprecation` and the v2 keys of a snapshot, but exits on a write to them in its WAL.
 #[test]
-fn v2_keys_are_refused_until_they_are_deleted() {
+fn v2_keys_are_refused_only_where_etcd_refuses_them() {
     let mut server = Server::start(Program::Etcd351, &["--enable-v2"]);
-    let v2 = |server: &Server, method| drop(http::request(&server.address(), method, "/v2/keys/old?value=1"));
-    v2(&server, "PUT");
+    http::request(&server.address(), "PUT", "/v2/keys/old?value=forgotten");
     server.stop();
-    let refuse_and_restart = |server: &mut Server, expected: &[&str]| {
-        server.set_arguments(&[]);
-        expect_import_fails(server, expected);
-        server.set_arguments(&["--enable-v2", "--snapshot-count=1"]);
-        server.restart();
+    let copy = |server: &Server, program, flags: &[&str]| {
+        let copy = Server::prepare(program, flags);
+        copy_over(&server.data_directory(), &copy.data_directory());
+        copy
     };
-    refuse_and_restart(&mut server, &["member/wal", "writes to the v2 store"]);
+    server.set_arguments(&[]);
+    let etcd = copy(&server, Program::Reference, &[]);
+    ProcessOutput::of(etcd.command(Program::Reference)).expect(2, &["legacy v2 request"]);
+    expect_import_fails(&server, &["member/wal", "writes to the v2 store"]);
+
+    server.set_arguments(&["--enable-v2", "--snapshot-count=1"]);
+    server.restart();
     put_keys(&server, 0..5, 100);
     server.stop();
-    refuse_and_restart(&mut server, &[".snap: it holds keys of the v2 store"]);
-    v2(&server, "DELETE");
-    put_keys(&server, 5..10, 100);
-    server.stop();
-    server.set_arguments(&[]);
-    restart_as(&mut server, Program::Ringd);
-    assert_eq!(count_keys(&server), 10);
+    copy(&server, Program::Reference, &[]).restart();
+    dry_run(&server, &[]).expect(0, &["Warning: the v2 store has keys", "v2-keys.json"]);
+    for value in ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"] {
+        let mut ringd = copy(&server, Program::Ringd, &[&format!("--v2-deprecation={value}")]);
+        ringd.restart();
+        assert_eq!(count_keys(&ringd), 5);
+        let saved = member_path(&ringd, "snap/saved-1-etcd");
+        assert!(saved.exists());
+        ringd.compact(2);
+        wait::until("etcd's files are deleted", || (!saved.exists()).then_some(()));
+        let kept = fs::read(member_path(&ringd, "snap/v2-keys.json")).expect("the copy");
+        let kept: serde_json::Value = serde_json::from_slice(&kept).expect("JSON");
+        assert_eq!(kept["Children"]["old"]["Value"], "forgotten");
+    }
 }
 
 #[test]
