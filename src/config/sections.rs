@@ -13,6 +13,7 @@ use super::{
     ConfigError, advertised, auto_compaction, boolean, compaction_pace, cpu_list, duration, extensive_metrics,
     listen_urls, memory_budget, progress_interval, quota, streams, unsigned,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The name and the URLs by which clients and peers know this member.
@@ -41,6 +42,8 @@ impl MemberConfig {
 pub struct BootstrapConfig {
     /// `--initial-cluster` and `--initial-cluster-state`.
     pub initial_cluster: InitialCluster,
+    /// The peer URLs of `--initial-cluster` by name, even if the member has a WAL. Empty if the flag is invalid.
+    pub listed_peer_urls: BTreeMap<String, Vec<String>>,
     /// The root password and the backup that a new cluster starts with.
     pub initial_contents: InitialContents,
     /// `--discovery-srv`, or `--discovery-endpoints` and `--discovery-token`.
@@ -59,8 +62,10 @@ impl BootstrapConfig {
         initial_cluster: InitialCluster,
         discovery: Option<Discovery>,
     ) -> Result<BootstrapConfig, ConfigError> {
+        let listed = InitialCluster::parse(raw.get("initial-cluster"), false);
         Ok(BootstrapConfig {
             initial_cluster,
+            listed_peer_urls: listed.unwrap_or_default().members,
             initial_contents: InitialContents::from_raw(raw)?,
             discovery,
             cluster_token: raw.get("initial-cluster-token").to_string(),

@@ -1,6 +1,7 @@
 //! Runs the peer transport on a serve core, and connects it to the log core through mailboxes.
 
 use super::link::{LogCoreLink, PeerInput};
+use super::moved::MovedPeers;
 use super::repair::key_version_client::KeyVersionClient;
 use super::repair::{self, difference};
 use super::snapshots::bbolt_source::SnapshotSender;
@@ -39,6 +40,7 @@ pub struct TransportMailboxEnds {
 /// The running peer transport and its link to the log core.
 pub struct RaftTransportBridge {
     transport: Transport,
+    moved: MovedPeers,
     commands: Receiver<TransportCommand, 1>,
     link: Rc<LogCoreLink>,
     native: Rc<NativeSnapshots>,
@@ -103,6 +105,7 @@ impl RaftTransportBridge {
     /// Snapshots are sent from `page_file` and received into its directory.
     pub fn start(
         local: LocalMemberIdentity,
+        moved: MovedPeers,
         counters: Arc<TransportMetrics>,
         mailboxes: TransportMailboxEnds,
         page_file: &Path,
@@ -124,6 +127,7 @@ impl RaftTransportBridge {
         routes::register(&transport, native.clone());
         RaftTransportBridge {
             transport,
+            moved,
             commands: mailboxes.commands,
             link,
             native,
@@ -176,7 +180,7 @@ impl RaftTransportBridge {
                 TransportCommand::Members { members, removed } => {
                     let is_in_use = |feature| members.iter().any(|member| member.support(feature).is_some());
                     self.transport.require_features(is_in_use);
-                    let members = members.into_iter().map(|member| (member.id, member.peer_urls));
+                    let members = members.iter().map(|member| (member.id, self.moved.urls(member)));
                     self.transport.set_members(members.collect(), removed);
                 }
             }

@@ -3,6 +3,7 @@
 //!
 //! * [`transport`] implements etcd's peer protocol (rafthttp), and a client for other requests to peers.
 //! * [`bridge`] starts the transport, and executes the log core's commands. [`link`] carries events the other way.
+//! * [`moved`] finds the peers after all members have moved to new addresses.
 //! * [`snapshots`] sends and receives snapshots, in etcd's format and in ringd's own.
 //! * [`repair`] fetches a snapshot or a value from healthy peers when this member's data is corrupt or in doubt.
 //! * [`startup`] sends requests and handles connections before this member serves.
@@ -18,6 +19,7 @@
 pub mod bridge;
 pub mod limits;
 pub mod link;
+pub mod moved;
 pub mod repair;
 pub mod snapshots;
 pub mod startup;

@@ -39,6 +39,7 @@ use ringd_log_core::limits::LOAD_MEASUREMENTS_MAX;
 use ringd_log_core::mailbox::messages::{Reply, Request};
 use ringd_memory::pool::Pool;
 use ringd_peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
+use ringd_peers::moved::MovedPeers;
 use ringd_peers::transport::Transport;
 use ringd_peers::transport::counters::TransportMetrics;
 use ringd_peers::transport::identity::LocalMemberIdentity;
@@ -107,7 +108,7 @@ struct ServeCoreStartupInputs {
     readers: ActiveReadRevisions,
     requests: Sender<Request, 1>,
     replies: Receiver<Reply, 3>,
-    peers: Option<(LocalMemberIdentity, TransportMailboxEnds)>,
+    peers: Option<(LocalMemberIdentity, MovedPeers, TransportMailboxEnds)>,
     /// If the initial corruption check is enabled: the members to compare with, and where to send the result.
     initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<MainThreadEvent>)>,
     corruption_checks: CorruptionChecks,
@@ -154,6 +155,16 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
     }
 }
 
+fn moved_peers(config: &Config, member: &LogCoreHandles) -> MovedPeers {
+    let own = members::Member {
+        id: member.identity.member_id,
+        name: config.member.name.clone(),
+        peer_urls: config.member.advertise_peer_urls.clone(),
+        ..members::Member::default()
+    };
+    MovedPeers::find(&own, &member.members, &config.bootstrap.listed_peer_urls)
+}
+
 impl ServeCores {
     /// Starts all serve cores. They are idle until the acceptor hands them connections.
     pub(super) fn start(
@@ -173,7 +184,7 @@ impl ServeCores {
         let mut settings = settings(server, member, local.clone());
         let (peer_port, mailboxes) =
             peer_mailboxes(log_doorbell, &doorbells[PEER_CORE], settings.metrics.transport.clone());
-        let mut peers = Some((local, mailboxes));
+        let mut peers = Some((local, moved_peers(config, member), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
@@ -327,8 +338,9 @@ impl ServeCoreStartupInputs {
         serve::spawn(run_timers(connections.clone()));
         serve::spawn(ringd_api::core::forward_corruption(handle.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
-        let peers = self.peers.map(|(local, mailboxes)| {
-            let peers = RaftTransportBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
+        let peers = self.peers.map(|(local, moved, mailboxes)| {
+            let peers =
+                RaftTransportBridge::start(local, moved, counters, mailboxes, &self.page_file, self.compression);
             connections.with(|core, _| ringd_api::start_store_tasks(core));
             serve::spawn(ringd_api::peers::versions::monitor(
                 handle.clone(),

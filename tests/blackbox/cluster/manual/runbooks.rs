@@ -58,6 +58,16 @@ fn survivor_of_a_lost_quorum_continues_alone() {
 }
 
 #[test]
+fn static_members_move_to_new_addresses_and_lose_nothing() {
+    rehearse_after("state=new\n", "new-addresses", "new-addresses");
+}
+
+#[test]
+fn self_assembling_members_move_to_new_addresses_and_lose_nothing() {
+    rehearse_after("state=auto\n", "new-addresses", "new-addresses");
+}
+
+#[test]
 fn longer_timeout_ends_frequent_elections() {
     rehearse("frequent-elections");
 }
