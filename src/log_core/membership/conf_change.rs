@@ -272,14 +272,28 @@ fn apply_validated(
         };
         node.apply_conf_change(&change)?;
     }
+    let member = format!("{id:x}");
+    let local = format!("{:x}", node.id());
     match (context, change.change_type) {
         (None, _) => {
+            tracing::info!(
+                "local-member-id" = local,
+                "removed-remote-peer-id" = member,
+                "removed member"
+            );
             members.remove(id);
             if let Ok(VoterReplacementContext { standby }) = serde_json::from_slice(&change.context) {
                 members.record_vacancy(standby, id);
             }
         }
-        (Some(_), kind::ADD) if members.get(id).is_some() => members.promote(id),
+        (Some(_), kind::ADD) if members.get(id).is_some() => {
+            tracing::info!(
+                "local-member-id" = local,
+                "promoted-member-id" = member,
+                "promote member"
+            );
+            members.promote(id);
+        }
         (
             Some(ConfChangeContext {
                 cluster_features: Some(features),
@@ -295,11 +309,27 @@ fn apply_validated(
                 members.set_features(features.names);
             }
         }
-        (Some(context), kind::UPDATE) => members.set_peer_urls(id, context.member.peer_urls),
-        (Some(context), kind) => members.add(Member {
-            is_learner: kind == kind::ADD_LEARNER,
-            ..context.member
-        }),
+        (Some(context), kind::UPDATE) => {
+            tracing::info!(
+                "local-member-id" = local,
+                "updated-remote-peer-id" = member,
+                "updated member"
+            );
+            members.set_peer_urls(id, context.member.peer_urls);
+        }
+        (Some(context), kind) => {
+            let is_learner = kind == kind::ADD_LEARNER;
+            tracing::info!(
+                "local-member-id" = local,
+                "added-peer-id" = member,
+                "added-peer-is-learner" = is_learner,
+                "added member"
+            );
+            members.add(Member {
+                is_learner,
+                ..context.member
+            });
+        }
     }
     Ok(())
 }

@@ -207,6 +207,7 @@ impl Membership {
         self.leader_loss.poll(cx.replica.node(), now);
         let node = cx.replica.node_ref();
         let members = cx.state.members();
+        self.leadership.log_role(node);
         if self.leader_loss.is_suspecting(node) {
             self.leadership.evidence.on_gone();
         } else {

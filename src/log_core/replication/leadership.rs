@@ -25,6 +25,7 @@ use crate::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDro
 use crate::mailbox::raft_status::SharedRaftStatus;
 use crate::mailbox::replies::{Replies, Waiter};
 use crate::options::Options;
+use raft::StateRole;
 use ringd_config::membership::LearnerRole;
 use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::AlarmType;
@@ -70,6 +71,8 @@ pub(crate) struct Leadership {
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
     since: Duration,
+    /// The role and the term that were last logged.
+    role: (StateRole, u64),
     pub(crate) evidence: LeaderChangeEvidence,
     /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
@@ -92,6 +95,7 @@ impl Leadership {
             raft_status: Arc::new(SharedRaftStatus::new(has_read_only_role)),
             leader: 0,
             since: Duration::ZERO,
+            role: (StateRole::Follower, 0),
             evidence: LeaderChangeEvidence::default(),
             is_established_leader: false,
             transfer: None,
@@ -162,12 +166,30 @@ impl Leadership {
             let name = name(self.leader);
             return tracing::warn!(%member, term, was, name, "raft.node: {member} lost leader {was} at term {term}");
         }
-        if leader == self.member_id {
-            tracing::info!(%member, term, "{member} became leader at term {term}");
-        }
         let name = name(leader);
+        let change = describe_new_leader(self.leader, leader);
         let leader = format!("{leader:x}");
-        tracing::info!(%member, term, leader, name, "raft.node: {member} elected leader {leader} at term {term}");
+        tracing::info!(%member, term, leader, name, "raft.node: {member} {change} at term {term}");
+    }
+
+    /// Logs a change of raft's role or term, in the words of etcd's raft library.
+    pub(crate) fn log_role(&mut self, node: &Node) {
+        let term = node.term();
+        let (was, last_term) = std::mem::replace(&mut self.role, (node.role(), term));
+        if (was, last_term) == self.role {
+            return;
+        }
+        let member = format_args!("{:x}", self.member_id);
+        if was == StateRole::Follower && node.role() != StateRole::Follower {
+            tracing::info!("{member} is starting a new election at term {last_term}");
+        }
+        let role = match node.role() {
+            StateRole::Follower => "follower",
+            StateRole::PreCandidate => "pre-candidate",
+            StateRole::Candidate => "candidate",
+            StateRole::Leader => "leader",
+        };
+        tracing::info!(%member, term, "{member} became {role} at term {term}");
     }
 
     /// Updates `is_established_leader`, given the term of the last applied entry. Returns true if it changed.
@@ -347,6 +369,15 @@ impl Leadership {
     }
 }
 
+/// etcd's words for the change from the leader `was`, which is 0 for none.
+fn describe_new_leader(was: u64, leader: u64) -> String {
+    if was == 0 {
+        format!("elected leader {leader:x}")
+    } else {
+        format!("changed leader from {was:x} to {leader:x}")
+    }
+}
+
 /// The most up-to-date of the fit `followers`. If none is fit, one of them must lead anyway.
 fn best_successor(node: &Node, followers: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
     let best = followers.max_by_key(|(matched, id)| (node.is_fit(*id), *matched, *id));
@@ -370,4 +401,15 @@ fn followers(node: &Node) -> impl Iterator<Item = (u64, u64)> {
         let (matched, is_active) = node.progress(*id)?;
         is_active.then_some((matched, *id))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_is_elected_only_after_there_was_none() {
+        assert_eq!(describe_new_leader(0, 0xb), "elected leader b");
+        assert_eq!(describe_new_leader(0xa, 0xb), "changed leader from a to b");
+    }
 }

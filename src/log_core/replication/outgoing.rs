@@ -76,7 +76,8 @@ impl PeerTransportCommands {
         }
     }
 
-    /// Counts and logs late heartbeats, a sign that this member is overloaded.
+    /// Counts and logs late heartbeats, a sign that this member is overloaded. The message is etcd's, for the sake of
+    /// log analysers, although these heartbeats never wait for the disk.
     fn time_heartbeats(
         &mut self,
         messages: &[Message],
@@ -98,9 +99,11 @@ impl PeerTransportCommands {
                 counters.heartbeats_late += 1;
                 tracing::warn!(
                     to = format_args!("{:x}", message.to),
+                    "heartbeat-interval" = ?(expected / 2),
                     "expected-duration" = ?expected,
                     "exceeded-duration" = ?late,
-                    "leader failed to send out heartbeat on time; took too long, leader is overloaded"
+                    "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from \
+                     slow disk"
                 );
             }
         }

@@ -65,6 +65,8 @@ pub(crate) struct ReadIndexRounds {
     retry: Duration,
     /// How long a request waits before it times out.
     timeout: Duration,
+    /// When a timeout may be logged again.
+    next_timeout_warning: Duration,
     waiting: Vec<TimedWaiter>,
     /// The rounds in flight, oldest first.
     rounds: VecDeque<ReadIndexRound>,
@@ -91,6 +93,7 @@ impl ReadIndexRounds {
             member_id,
             retry: RAFT_READ_RETRY_TICKS * options.tick,
             timeout: options.proposal_timeout(),
+            next_timeout_warning: Duration::ZERO,
             waiting: Vec::new(),
             rounds: VecDeque::new(),
             leader_and_term: (0, 0),
@@ -174,6 +177,8 @@ impl ReadIndexRounds {
                 counters.reads_failed += u64::from(has_changed && !is_starting);
                 let earlier = self.rounds.drain(..).flat_map(|round| round.waiting);
                 self.waiting.splice(..0, earlier);
+            } else if is_overdue && !is_starting {
+                tracing::warn!("retry-timeout" = ?self.retry, "waiting for ReadIndex response took too long, retrying");
             }
         }
         let needed = !self.waiting.is_empty() || (self.wanted && is_leader) || (is_starting && applied_term == term);
@@ -231,6 +236,13 @@ impl ReadIndexRounds {
             expired.extend(round.waiting.extract_if(.., is_expired));
         }
         counters.reads_timed_out += u64::from(!expired.is_empty());
+        if !expired.is_empty() && now >= self.next_timeout_warning {
+            self.next_timeout_warning = now + timeout;
+            tracing::warn!(
+                ?timeout,
+                "timed out waiting for read index response (local node might have slow network)"
+            );
+        }
         replies.fail_all(
             expired.into_iter().map(|(_, waiter)| waiter.waiter()),
             RequestDropReason::TimedOut,

@@ -1,12 +1,15 @@
-//! Log lines that installers and etcd's own tests wait for. Each test runs against etcd too, and compares the fields.
+//! Log lines that installers, log analysers and etcd's own tests look for. Most tests compare the fields with etcd's.
 
 use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use support::{
     block_on,
-    cluster::Cluster,
+    cli::ringctl_path,
+    cluster::{Cluster, LOOSE},
     http,
     server::{Program, Server},
     wait,
@@ -169,4 +172,104 @@ fn member_of_another_cluster_logs_etcds_error() {
     for server in &cluster.members[..2] {
         wait_for_text(server, r#""error":"cluster ID mismatch""#);
     }
+}
+
+/// OpenShift's analysers learn from this line which member a pod is.
+#[test]
+fn restart_line_equals_etcds() {
+    for program in [Program::Ringd, Program::Reference] {
+        let mut cluster = Cluster::start_with(&[program], &[INFO]);
+        let header = block_on(cluster.status(0))
+            .and_then(|status| status.header)
+            .expect("a status");
+        let server = &mut cluster.members[0];
+        wait_for_lines(server, "starting local member", 1);
+        assert!(lines(server, "restarting local member").is_empty());
+        server.restart_cleanly();
+        let mut line = wait_for_lines(server, "restarting local member", 1).remove(0);
+        assert!(line["commit-index"].take().as_u64() > Some(0));
+        let expected = json!({
+            "level": "info", "msg": "restarting local member", "commit-index": null,
+            "cluster-id": format!("{:x}", header.cluster_id), "local-member-id": format!("{:x}", header.member_id),
+        });
+        assert_eq!(line, expected, "{program:?}");
+    }
+}
+
+#[test]
+fn membership_lines_have_only_etcds_fields() {
+    let mut cluster = Cluster::start_with(&[Program::Reference, Program::Ringd], &[INFO, LOOSE]);
+    let new = cluster.prepare(Program::Ringd, "three");
+    let member_id = block_on(async {
+        let id = cluster.add_member(0, new, true).await;
+        cluster.spawn_added(new).await;
+        cluster.promote_member(0, id).await;
+        id
+    });
+    let id = format!("{member_id:x}");
+    let url = format!("--peer-urls={}", cluster.members[new].peer_url());
+    assert_eq!(cluster.etcdctl(&[0], &["member", "update", &id, &url]).code, Some(0));
+    block_on(cluster.remove_member(0, member_id));
+    for message in ["added member", "promote member", "updated member", "removed member"] {
+        let [theirs, ours] = [0, 1].map(|member| {
+            wait::until(message, || {
+                let mut lines = lines(&cluster.members[member], message).into_iter();
+                lines.find(|line| line.to_string().contains(&id))
+            })
+        });
+        let differences = Vec::from_iter(
+            fields(&ours)
+                .into_iter()
+                .filter(|field| !fields(&theirs).contains(field)),
+        );
+        assert!(
+            differences.iter().all(|(name, _)| name == "local-member-id"),
+            "{ours} {theirs}"
+        );
+    }
+}
+
+#[test]
+fn faults_have_the_lines_that_log_analysers_count() {
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[INFO]);
+    let has_logged = |server: &Server, text: &str| server.log().contains(text).then_some(());
+    // A pause or a lost quorum can also end the leadership first, so each fault is repeated until it is logged.
+    wait::until("a late heartbeat", || {
+        let leader = &cluster.members[block_on(cluster.leader())];
+        leader.signal("STOP");
+        std::thread::sleep(Duration::from_millis(300));
+        leader.signal("CONT");
+        has_logged(leader, "took too long, leader is overloaded likely from slow disk")
+    });
+    let leader = wait::until("a retry of ReadIndex", || {
+        let leader = block_on(cluster.leader());
+        let signal_followers = |name| [1, 2].map(|offset| cluster.members[(leader + offset) % 3].signal(name));
+        signal_followers("STOP");
+        // The read has to fail, so it gets no longer timeout.
+        let mut read = Command::new(ringctl_path());
+        read.args(["get", "key", "--command-timeout=1s", "--endpoints"]);
+        let _ = read.arg(cluster.members[leader].address()).output();
+        signal_followers("CONT");
+        has_logged(
+            &cluster.members[leader],
+            "waiting for ReadIndex response took too long, retrying",
+        )
+        .map(|()| leader)
+    });
+
+    let id = block_on(cluster.id(leader));
+    for offset in [1, 2] {
+        cluster.members[(leader + offset) % 3].kill();
+    }
+    let survivor = &cluster.members[leader];
+    wait_for_text(survivor, "lost TCP streaming connection with remote peer");
+    wait_for_text(survivor, &format!("{id:x} is starting a new election at term "));
+    wait_for_text(survivor, &format!("{id:x} became pre-candidate at term "));
+    wait::until("a timeout of ReadIndex", || {
+        let _ = survivor.http_get("/readyz");
+        has_logged(
+            survivor,
+            "timed out waiting for read index response (local node might have slow network)",
+        )
+    });
 }

@@ -29,7 +29,16 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind) {
                     "remote-peer-id" = format!("{:x}", peer.id),
                     "established TCP streaming connection with remote peer"
                 );
-                match lend(&peer, channel, exchange).await {
+                let end = lend(&peer, channel, exchange).await;
+                if !peer.is_stopped() {
+                    tracing::warn!(
+                        "stream-reader-type" = channel.name(),
+                        "local-member-id" = format!("{:x}", peer.inner.local.member_id),
+                        "remote-peer-id" = format!("{:x}", peer.id),
+                        "lost TCP streaming connection with remote peer"
+                    );
+                }
+                match end {
                     // The peer closed the stream, perhaps because it was dialed twice.
                     Ok(()) => {}
                     Err(error) => peer.deactivate(channel.name(), "read", &error),
