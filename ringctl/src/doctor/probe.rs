@@ -16,6 +16,7 @@ use ringd_client::proto::admin::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
 use ringd_keys::printable;
+use ringd_state_machine::state::standby::ClusterIdPrefix;
 use ringd_state_machine::state_table::MemberState;
 use std::time::Duration;
 use std::{fmt, io};
@@ -327,9 +328,9 @@ impl Contact {
         };
         let source = state.source.iter().map(|source| {
             format!(
-                "follows {} of {:x}, at its revision {}",
+                "follows {} of {}, at its revision {}",
                 keys(&source.prefixes),
-                source.cluster_id,
+                ClusterIdPrefix::of(source.cluster_id),
                 source.revision
             )
         });

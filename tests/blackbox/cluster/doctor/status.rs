@@ -141,8 +141,12 @@ fn learner_finds_the_cluster_and_does_not_count_for_the_margin() {
 fn features_fences_and_the_source_of_a_standby_are_shown() {
     for (action, prefixes, expected) in [
         (Action::Follow, vec![], "follows all keys of abc"),
-        (Action::Fence, vec![], "Role fenced; fence abc on all keys"),
-        (Action::Fence, vec!["/a/".into()], "Role open; fence abc on /a/"),
+        (Action::Fence, vec![], "Role fenced; fence abc0000000000000 on all keys"),
+        (
+            Action::Fence,
+            vec!["/a/".into()],
+            "Role open; fence abc0000000000000 on /a/",
+        ),
     ] {
         let cluster = start(&[RINGD; 3], &[]);
         let ringctl = Ringctl::at(&cluster.members[0]);
@@ -150,14 +154,16 @@ fn features_fences_and_the_source_of_a_standby_are_shown() {
         let is_whole = prefixes.is_empty();
         let request = StandbyChangeRequest {
             action: action.into(),
-            cluster_id: 0xabc,
+            cluster_id: 0xabc << 52,
             prefixes,
             ..Default::default()
         };
         let _: StandbyChangeResponse = cluster.members[0].call("/ringdpb.Admin/StandbyChange", &request);
         ringctl.prints("status", 0, &[expected]);
         match (action, is_whole) {
-            (Action::Fence, true) => drop(ringctl.finds(&["CRITICAL The cluster is fenced", "fence abc on all keys"])),
+            (Action::Fence, true) => {
+                drop(ringctl.finds(&["CRITICAL The cluster is fenced", "fence abc0000000000000 on all keys"]))
+            }
             (Action::Fence, false) => ringctl.finds_nothing(),
             _ => drop(ringctl.finds(&["The initial copy is incomplete"])),
         }
