@@ -249,8 +249,15 @@ fn rule_8_write_waits_while_a_retained_segment_makes_room_for_the_next() {
             );
         }
     }
-    let large = put_entry(sized_put("key", MIB));
-    assert!(harness.request(large, MIB).is_ok());
+    let token = u64::MAX;
+    let mut large = proposal(token, &put_entry(sized_put("key", MIB)), MIB);
+    if let Request::Propose { flow, .. } = &mut large {
+        *flow = Some(ringd_flow::Flow { id: 1, weight: 1 });
+    }
+    harness.core.handle(0, large, harness.now);
+    let replies = harness.settle();
+    let is_applied = |reply: &Reply| matches!(reply, Reply::Applied { token: own, .. } if *own == token);
+    assert!(replies.iter().any(is_applied), "{replies:?}");
 }
 
 #[test]

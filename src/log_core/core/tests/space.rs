@@ -35,20 +35,12 @@ impl LogCoreHarness<FaultyDisk> {
         quota_bytes: usize,
     ) -> Result<Outcome, RequestDropReason> {
         let wanted = self.propose(&request, quota_bytes);
-        // A write may wait for the WAL's next segment.
-        let end = self.now + Duration::from_secs(1);
-        loop {
-            let replied = self.settle().into_iter().find_map(|reply| match reply {
-                Reply::Applied { token, outcome, .. } if token == wanted => Some(Ok(outcome)),
-                Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
-                _ => None,
-            });
-            if let Some(replied) = replied {
-                return replied;
-            }
-            assert!(self.now < end, "no reply");
-            self.now += TICK;
-        }
+        let replied = self.settle().into_iter().find_map(|reply| match reply {
+            Reply::Applied { token, outcome, .. } if token == wanted => Some(Ok(outcome)),
+            Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
+            _ => None,
+        });
+        replied.expect("a reply")
     }
 
     fn try_put(&mut self, key: usize) -> Result<Outcome, RequestDropReason> {
