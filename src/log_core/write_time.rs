@@ -17,6 +17,9 @@ const SLICE: Duration = Duration::from_millis(100);
 /// A wait for a CPU of this length is a *stall*. Threads that merely share a busy CPU wait for less.
 const STALL: Duration = Duration::from_millis(20);
 
+/// The most that one stall counts for, so that a single pause of a member is no lasting lack of CPU time.
+const STALL_COUNTED_MAX: Duration = Duration::from_secs(1);
+
 /// What a write has waited for, as far as its own member can tell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WritePart {
@@ -186,7 +189,7 @@ impl WriteTimeMeter {
         let mut sums = Sums::default();
         let stall = waited.min(slice.longest_interval);
         if stall >= STALL {
-            sums.stalled = stall.as_secs_f64();
+            sums.stalled = stall.min(STALL_COUNTED_MAX).as_secs_f64();
         }
         if may_be_stalled {
             let share = waited.min(length).div_duration_f64(length);

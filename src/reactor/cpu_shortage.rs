@@ -11,6 +11,9 @@ const CPU_SHORTAGE_WAIT_SHARE: f64 = 0.15;
 /// A thread is also short of CPU time if its process uses this part of the cgroup's quota.
 const CPU_SHORTAGE_QUOTA_SHARE: f64 = 0.7;
 
+/// A sleep that ends later than this was not merely imprecise.
+const LATE_WAKEUP_MIN: Duration = Duration::from_millis(10);
+
 /// Running totals.
 #[derive(Clone, Copy, Default)]
 struct Sample {
@@ -40,6 +43,7 @@ pub struct CpuShortageMeter {
     throttling: Option<CpuThrottlingFile>,
     /// The thread's wait and the cgroup's throttled time at the last `take_wait`.
     taken: [Duration; 2],
+    overslept: Duration,
 }
 
 impl CpuShortageMeter {
@@ -50,13 +54,21 @@ impl CpuShortageMeter {
             previous: Sample::default(),
             throttling: CpuThrottlingFile::of_this_process(),
             taken: Default::default(),
+            overslept: Duration::ZERO,
         };
         meter.take_wait();
         meter
     }
 
-    /// How long the thread has waited for a CPU since the previous call, or else its cgroup, if that is longer. The
-    /// thread may be asleep while a quota holds back the kernel's worker that it waits for.
+    /// Records how long after its timeout a sleep has ended. Nothing else shows a paused process or virtual machine.
+    pub fn record_wakeup(&mut self, late: Duration) {
+        if late >= LATE_WAKEUP_MIN {
+            self.overslept += late;
+        }
+    }
+
+    /// The longest of three times since the previous call: the thread's wait for a CPU, its late wakeups, and its
+    /// cgroup's throttling. The thread may be asleep while a quota holds back the kernel's worker that it waits for.
     pub fn take_wait(&mut self) -> Duration {
         let throttled = self.throttling.as_ref().and_then(CpuThrottlingFile::read);
         let totals = [self.waited(), throttled];
@@ -64,7 +76,7 @@ impl CpuShortageMeter {
             Some(total?.saturating_sub(std::mem::replace(taken, total?)))
         };
         let increases = totals.into_iter().zip(&mut self.taken).filter_map(increase);
-        increases.max().unwrap_or_default()
+        increases.fold(std::mem::take(&mut self.overslept), Duration::max)
     }
 
     /// Whether CPU time was short since the previous call.

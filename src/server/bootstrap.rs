@@ -332,6 +332,12 @@ fn first_response<T>(urls: &[String], query: impl Fn(&str) -> Result<T, PeerQuer
     })
 }
 
+/// The ID of the cluster whose member responds at a peer URL within two seconds.
+pub(super) fn cluster_at(url: &str, client: &StartupClient) -> Option<u64> {
+    let list = fetch_members(url, client, Duration::from_secs(2));
+    list.ok().map(|list| list.cluster_id)
+}
+
 /// Fetches the member list from one peer.
 fn fetch_members(url: &str, client: &StartupClient, timeout: Duration) -> Result<MemberList, PeerQueryError> {
     let (head, body) = client.get(url, "/members", timeout, MEMBER_LIST_BYTES_MAX)?;

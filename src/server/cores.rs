@@ -40,6 +40,7 @@ use ringd_log_core::mailbox::messages::{Reply, Request};
 use ringd_memory::pool::Pool;
 use ringd_peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use ringd_peers::moved::MovedPeers;
+use ringd_peers::startup::client::StartupClient;
 use ringd_peers::transport::Transport;
 use ringd_peers::transport::counters::TransportMetrics;
 use ringd_peers::transport::identity::LocalMemberIdentity;
@@ -155,14 +156,16 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
     }
 }
 
-fn moved_peers(config: &Config, member: &LogCoreHandles) -> MovedPeers {
+fn moved_peers(config: &Config, security: &TlsContexts, member: &LogCoreHandles) -> MovedPeers {
     let own = members::Member {
         id: member.identity.member_id,
         name: config.member.name.clone(),
         peer_urls: config.member.advertise_peer_urls.clone(),
         ..members::Member::default()
     };
-    MovedPeers::find(&own, &member.members, &config.bootstrap.listed_peer_urls)
+    let client = StartupClient::new(security.peers.clone());
+    let runs_at = |url: &str| super::bootstrap::cluster_at(url, &client) == Some(member.identity.cluster_id);
+    MovedPeers::find(&own, &member.members, &config.bootstrap.listed_peer_urls, runs_at)
 }
 
 impl ServeCores {
@@ -184,7 +187,7 @@ impl ServeCores {
         let mut settings = settings(server, member, local.clone());
         let (peer_port, mailboxes) =
             peer_mailboxes(log_doorbell, &doorbells[PEER_CORE], settings.metrics.transport.clone());
-        let mut peers = Some((local, moved_peers(config, member), mailboxes));
+        let mut peers = Some((local, moved_peers(config, security, member), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;

@@ -39,6 +39,7 @@ use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::state::members;
 use ringd_storage::wal;
 use serve_cores::{handle_requests, send_replies};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -320,13 +321,15 @@ impl LogThread {
         let mut busy = true;
         let mut has_been_ready = false;
         let mut available = 0;
-        let mut slept_since = None;
+        let mut sleep: Option<Range<Duration>> = None;
         loop {
             reactor.begin_iteration();
             activity.begin_iteration();
             let now = began.elapsed();
             let was_stopping = self.shutdown.is_in_progress();
-            core.account_time(slept_since.take().unwrap_or(now), now, || cpu.take_wait());
+            let slept = sleep.take().unwrap_or(now..now);
+            cpu.record_wakeup(now.saturating_sub(slept.end.max(slept.start)));
+            core.account_time(slept.start, now, || cpu.take_wait());
             core.detect_pause(now);
             core.pace_rounds(now, || cpu.is_short(now));
             if postponed_tick.take().is_some_and(|due| due <= now) {
@@ -371,7 +374,7 @@ impl LogThread {
             trimmer.poll(core, now);
             let deadline = core.latest_deadline().min(ports.peers.streams.deadline());
             postponed_tick = Some(core.deadline()).filter(|due| *due < deadline);
-            let mut until = deadline.saturating_sub(*slept_since.insert(began.elapsed()));
+            let mut until = deadline.saturating_sub(sleep.insert(began.elapsed()..deadline).start);
             if was_stopping {
                 until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }

@@ -14,8 +14,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(150);
 const LOCKED_OUT: Condition = Condition {
     severity: Severity::Critical,
     summary: "TLS locks a client out",
-    cure: "Give that client a valid certificate, and the CA of the members' certificates. After a rotation, putting \
-           the old CA back into --trusted-ca-file admits it at once.",
+    cure: "Give that client a valid certificate, and the CA of the members' certificates. If a rotation has made its CA \
+           unknown, putting that CA back into --trusted-ca-file admits it at once. If it is to stay out, stop it.",
     runbook: "docs/runbooks/certificate-expiry.md",
 };
 const INADMISSIBLE: Condition = Condition {
@@ -61,7 +61,7 @@ pub(super) fn check(exam: &Examination, outcome: &mut Outcome) {
             let count = counted(client.count as usize, "handshake");
             let age = seconds(client.last_age_ms as f64 / 1e3);
             let from = host(&client.host);
-            let error = clean(&client.error);
+            let error = clean(format!("{} ({})", client.error, client.reason));
             let evidence = format!("{name}: {count} from {from} failed, the last {age} ago: {error}");
             outcome.add(LOCKED_OUT, evidence);
         }

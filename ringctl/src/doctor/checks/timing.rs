@@ -28,7 +28,8 @@ const SLOW_WRITES: Condition = Condition {
 const STARVED: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member waits for a CPU",
-    cure: "Remove or raise its CPU limit, or reserve CPUs for it. If it is the leader, move the leadership meanwhile.",
+    cure: "Remove or raise its CPU limit, reserve CPUs for it, or find what pauses its machine. If it is the leader, \
+           move the leadership meanwhile.",
     runbook: "docs/runbooks/slow-writes.md",
 };
 const SLOW_DISK: Condition = Condition {

@@ -23,7 +23,7 @@ const DISCONNECTED: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member cannot reach a peer",
     cure: "Stop no member. Check the network between them, the peer URLs in `ringctl member list`, and the peer \
-           certificates with `ringd --check-config`.",
+           certificates with `ringd --check-config`. If a peer has a new address, store it with `member update`.",
     runbook: "docs/runbooks/member-down.md",
 };
 const UNRESTARTABLE: Condition = Condition {

@@ -225,6 +225,25 @@ fn slow_log_and_doctor_name_the_cause_of_a_very_slow_write() {
 }
 
 #[test]
+fn paused_leader_is_no_slow_network() {
+    let Some(rig) = Rig::start(None) else { return };
+    let leader = &rig.cluster.members[LEADER];
+    rig.under_load(FOLLOWER, 2, &put(1), |ringctl| {
+        wait::until("the leader is named", || {
+            leader.signal("STOP");
+            thread::sleep(Duration::from_millis(700));
+            leader.signal("CONT");
+            let writes = ringctl.json("status")["writes"].clone();
+            (writes["largest_part"] == "cpu"
+                && writes["member"] == "one"
+                && findings(ringctl).contains("cpu-latency one"))
+            .then_some(())
+            .ok_or(writes)
+        });
+    });
+}
+
+#[test]
 fn healthy_cluster_at_full_load_has_no_finding() {
     let Some(rig) = Rig::start(None) else { return };
     rig.under_load(FOLLOWER, 100, &put(512), |ringctl| {

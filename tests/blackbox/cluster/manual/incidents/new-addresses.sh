@@ -20,11 +20,18 @@ move() {
     check "ETCD_LISTEN_PEER_URLS=http://$OLD:2380" snap/db
     step 1
     step 2
-    eventually logged 'this member and a peer have moved'
+    eventually logged "${2:-this member and a peer have moved}"
 }
+# An old member that was left running keeps the others from using the new URLs.
+on 3
+systemctl start --no-block ringd
+eventually curl -sf "$PEER_URL/members"
+move 2 'still runs at its old peer URL'
+for n in 2 3; do on $n; crash; done
 # The third machine arrives only after its URL has been stored.
 move 1
-move 2
+on 2
+systemctl start --no-block ringd
 ETCDCTL_ENDPOINTS=http://127.0.2.1:2379 eventually has last write
 step 3
 move 3
