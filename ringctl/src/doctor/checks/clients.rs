@@ -14,8 +14,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(150);
 const LOCKED_OUT: Condition = Condition {
     severity: Severity::Critical,
     summary: "TLS locks a client out",
-    cure: "Give that client a valid certificate, and the CA of the members' certificates. If a rotation has made its CA \
-           unknown, putting that CA back into --trusted-ca-file admits it at once. If it is to stay out, stop it.",
+    cure: "Give that client a valid certificate, and the CA of the members' certificates. If a rotation has made its \
+           CA unknown, putting that CA back into --trusted-ca-file admits it at once. If it is to stay out, stop it.",
     runbook: "docs/runbooks/certificate-expiry.md",
 };
 const INADMISSIBLE: Condition = Condition {
