@@ -170,17 +170,6 @@ fn start_replica<D: Disk>(disk: &mut D, boot: &BootOptions, applied: &AppliedSta
         applied,
         &initial_members,
     )?;
-    tracing::info!(
-        "cluster-id" = format_args!("{:x}", replica.identity().cluster_id),
-        "local-member-id" = format_args!("{:x}", replica.identity().member_id),
-        "commit-index" = replica.node_ref().commit_index(),
-        "{} local member",
-        if boot.replica.identity.is_some() {
-            "starting"
-        } else {
-            "restarting"
-        }
-    );
     if let Some(repair) = repair {
         tracing::warn!(
             file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,

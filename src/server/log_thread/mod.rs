@@ -168,6 +168,7 @@ impl LogThread {
                 return Ok(());
             }
         };
+        self.log_startup(&mut core);
         let _ = started.send(Ok(LogCoreHandles {
             identity: core.identity(),
             store: store.clone(),
@@ -227,6 +228,18 @@ impl LogThread {
             core.inherit(handoff);
             std::mem::replace(&mut store, next.clone()).replace(next);
         }
+    }
+
+    /// Log analysers count these lines as restarts, so the log core's start from a snapshot has none.
+    fn log_startup(&self, core: &mut LogCore) {
+        let is_new = self.boot.replica.identity.is_some();
+        tracing::info!(
+            "cluster-id" = format_args!("{:x}", core.identity().cluster_id),
+            "local-member-id" = format_args!("{:x}", core.identity().member_id),
+            "commit-index" = core.node().commit_index(),
+            "{} local member",
+            if is_new { "starting" } else { "restarting" }
+        );
     }
 
     /// Starts the log core with a new I/O reactor and disk.
