@@ -4,7 +4,7 @@
 //! Flags, output and exit codes match those programs, so scripts written for them keep working.
 //!
 //! `online` connects the commands to a cluster, and `source` reads keys from a cluster, a file or a backup alike.
-//! `doctor`, `ui` and `trial` build on those two.
+//! `doctor`, `ui`, `trial` and `replay` build on those two.
 
 #![deny(clippy::print_stderr)]
 #![warn(unreachable_pub)]
@@ -23,6 +23,7 @@ mod output_file;
 mod password;
 mod program;
 mod progress;
+mod replay;
 mod source;
 mod table;
 mod temporary;

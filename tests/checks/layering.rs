@@ -24,7 +24,7 @@ const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
         "ringctl/src",
         &[],
         "stderr columns table temporary progress program password output_file kubernetes online offline source \
-         doctor ui trial commands dispatch main",
+         doctor ui trial replay commands dispatch main",
     ),
     (
         "ringctl/src",

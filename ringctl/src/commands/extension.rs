@@ -4,7 +4,7 @@
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
 use crate::online::failure::Result;
 use crate::online::invocation::Invocation;
-use crate::{doctor, trial, ui};
+use crate::{doctor, replay, trial, ui};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum RingdOnlyCommand {
@@ -93,6 +93,12 @@ pub(crate) enum RingdOnlyCommand {
     /// directory. Exits with 0 if they are equal, 8 if they differ, and 9 if the trial is inconclusive.
     #[command(override_usage = "(--data-dir <directory> | --before <file> --after <file> --wal-dir <directory>)")]
     Trial(trial::Trial),
+    /// Measures ringd and etcd on the writes that `trial --keep` has captured
+    ///
+    /// Starts scratch members on this machine from the capture's first snapshot, and sends them the writes at rising
+    /// speeds, until the p99 exceeds 100 ms. Writes to no other cluster. Exits with 9 if a run is void.
+    #[command(override_usage = "<capture directory>")]
+    Replay(replay::ReplayCommand),
 }
 
 impl RingdOnlyCommand {
@@ -114,6 +120,7 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Switchover(command) => command.run(invocation).await,
             RingdOnlyCommand::Promote(command) => command.run(invocation).await,
             RingdOnlyCommand::Trial(command) => command.run(invocation).await,
+            RingdOnlyCommand::Replay(command) => command.run(invocation).await,
         }
     }
 }

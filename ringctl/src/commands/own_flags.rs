@@ -159,7 +159,7 @@ pub(super) fn formats(command: &str) -> Option<&'static str> {
         | "ui" => Some("simple"),
         "backup list" | "backup restore" | "backup verify" | "doctor" | "ls" | "quota delete" | "quota list"
         | "quota set" | "status" | "top" | "usage" => Some("simple, json"),
-        "diff" | "trial" => Some("simple, json"),
+        "diff" | "replay" | "trial" => Some("simple, json"),
         "history" => Some("simple, json, yaml"),
         "revert" => Some("simple, yaml"),
         _ => None,
@@ -181,7 +181,9 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
         (_, format) if format != "simple" && (command == "revert" || formats(command) == Some("simple")) => {
             format!("{command} does not support --write-out={format}")
         }
-        ("backup restore" | "diff" | "trial", "table") => format!("{command} does not support --write-out=table"),
+        ("backup restore" | "diff" | "replay" | "trial", "table") => {
+            format!("{command} does not support --write-out=table")
+        }
         ("top", format) if scanned.has("flow-schema") => match TABLE_FLAGS.iter().find(|flag| scanned.has(flag)) {
             Some(flag) => format!("--{flag} does not apply to --flow-schema"),
             None if format == "simple" => return Ok(()),
@@ -196,7 +198,7 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
 /// Whether a command reads only files or a backup.
 pub(super) fn is_offline(command: &str, scanned: &ScannedArgs) -> bool {
     match command {
-        "backup list" | "backup restore" | "backup verify" => true,
+        "backup list" | "backup restore" | "backup verify" | "replay" => true,
         "diff" => !has_source(scanned, Place::is_live),
         "get" | "history" | "ls" | "usage" => scanned.has("from"),
         "trial" => scanned.has("before"),

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::io;
 use std::time::SystemTime;
 
-pub(super) const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
+pub(crate) const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 pub(super) const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 pub(super) const KNOWN_PEERS: &str = "etcd_network_known_peers";
 pub(super) const ACTIVE_PEERS: &str = "etcd_network_active_peers";
@@ -40,7 +40,7 @@ pub(super) fn now() -> f64 {
 }
 
 impl Scrape {
-    pub(super) async fn fetch(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
+    pub(crate) async fn fetch(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
         let scrape = Scrape::of_any_program(origin, socket).await?;
         if !scrape.series.contains_key("etcd_server_has_leader") {
             return Err(io::Error::other("/metrics lacks the member's state"));
@@ -78,7 +78,7 @@ impl Scrape {
         })
     }
 
-    pub(super) fn series(&self, name: &str) -> &[Series] {
+    pub(crate) fn series(&self, name: &str) -> &[Series] {
         self.series.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -92,7 +92,7 @@ impl Scrape {
     }
 
     /// The sum of the series with this name.
-    pub(super) fn value(&self, name: &str) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str) -> Option<f64> {
         Some(self.series.get(name)?.iter().map(|series| series.value).sum())
     }
 
@@ -111,12 +111,12 @@ impl Scrape {
             .collect()
     }
 
-    pub(super) fn member_id(&self) -> Option<u64> {
+    pub(crate) fn member_id(&self) -> Option<u64> {
         self.ids("etcd_server_id", "server_id").pop()
     }
 
     /// How much a counter has grown; 0 across a restart.
-    pub(super) fn increase(&self, name: &str, since: Option<&Scrape>) -> f64 {
+    pub(crate) fn increase(&self, name: &str, since: Option<&Scrape>) -> f64 {
         let before = since.and_then(|earlier| earlier.value(name));
         (self.value(name).unwrap_or(0.0) - before.unwrap_or(0.0)).max(0.0)
     }
@@ -133,7 +133,7 @@ impl Scrape {
     }
 
     /// The observations since an earlier scrape, or else since the member's startup.
-    pub(super) fn histogram(&self, name: &str, since: Option<&Scrape>) -> Option<Histogram> {
+    pub(crate) fn histogram(&self, name: &str, since: Option<&Scrape>) -> Option<Histogram> {
         let count = self.increase(&format!("{name}_count"), since);
         let mut buckets: Vec<(f64, f64)> = Vec::new();
         for (scrape, sign) in [(self, 1.0)].into_iter().chain(since.map(|earlier| (earlier, -1.0))) {
@@ -151,7 +151,7 @@ impl Scrape {
 }
 
 impl Series {
-    pub(super) fn label(&self, name: &str) -> Option<String> {
+    pub(crate) fn label(&self, name: &str) -> Option<String> {
         let mut rest = self.labels.split_once(&format!(",{name}=\""))?.1.chars();
         let mut value = String::new();
         loop {
@@ -166,7 +166,7 @@ impl Series {
 
 impl Histogram {
     /// The bounds of the bucket that holds a quantile. Those of the last bucket are both its lower one.
-    pub(super) fn quantile(&self, quantile: f64) -> (f64, f64) {
+    pub(crate) fn quantile(&self, quantile: f64) -> (f64, f64) {
         let mut lower = 0.0;
         for (upper, count) in self.buckets.iter().filter(|bucket| bucket.0.is_finite()) {
             if *count >= quantile * self.count {

@@ -25,8 +25,10 @@ mod settings;
 mod text;
 mod write_time;
 
-pub(crate) use bundle::{Dashboard, STYLE, stored_page};
+pub(crate) use bundle::{Dashboard, STYLE, colour, document, escape, figure, stored_page};
 pub(crate) use flags::ExaminationFlags;
+pub(crate) use metrics::{Scrape, WAL_SYNCS};
+pub(crate) use text::{counted, wrap};
 
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::invocation::Invocation;

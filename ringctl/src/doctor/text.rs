@@ -17,12 +17,12 @@ pub(super) fn bytes(bytes: f64) -> String {
     crate::table::size(bytes as u64)
 }
 
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(crate) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Wraps `text` behind `label`, with a hanging indent.
-pub(super) fn wrap(label: &str, text: &str) -> String {
+pub(crate) fn wrap(label: &str, text: &str) -> String {
     let line_break = format!("\n{}", " ".repeat(label.len()));
     let mut wrapped = label.to_string();
     let mut column = label.len();

@@ -32,7 +32,7 @@ mod restore_space;
 pub(crate) mod ringd_buckets;
 mod salvage;
 mod set_aside;
-mod snapshot_file;
+pub(crate) mod snapshot_file;
 mod source;
 mod staging;
 mod status;

@@ -21,7 +21,7 @@ pub(super) fn check_absent(path: &Path) -> Result<(), String> {
 }
 
 /// Writes the database and its trailing hash. `for_each` visits a bucket's pairs, and is called twice for each.
-pub(super) fn write(
+pub(crate) fn write(
     file: &mut File,
     mut for_each: impl FnMut(&[u8], PairVisitor<'_>) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {

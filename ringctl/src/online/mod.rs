@@ -19,4 +19,4 @@ pub(crate) mod shell;
 pub(crate) mod target;
 pub(crate) mod terminal;
 pub(crate) mod tls_check;
-mod tls_flags;
+pub(crate) mod tls_flags;

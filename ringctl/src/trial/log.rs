@@ -142,7 +142,7 @@ impl Search {
 }
 
 /// The terms of the committed entries after `before`, up to `after`.
-pub(super) fn find(segments: &[Segment], before: Position, after: Position) -> Result<Result<Terms, Gap>> {
+pub(crate) fn find(segments: &[Segment], before: Position, after: Position) -> Result<Result<Terms, Gap>> {
     let mut search = Search {
         before,
         after,
@@ -177,7 +177,7 @@ pub(super) fn find(segments: &[Segment], before: Position, after: Position) -> R
 }
 
 /// The second pass: visits the committed entries with these indexes, which `terms` must cover.
-pub(super) fn for_each(
+pub(crate) fn for_each(
     segments: &[Segment],
     terms: &Terms,
     indexes: RangeInclusive<u64>,

@@ -2,6 +2,7 @@
 
 use super::directory::MemberDirectory;
 use super::spool::{Spool, UnnamedFile};
+use crate::doctor::Scrape;
 use crate::online::connect::Connector;
 use crate::online::go;
 use crate::online::http::Origin;
@@ -19,6 +20,8 @@ pub(crate) struct Member {
     connector: Connector,
     pub endpoint: String,
     owner: Metadata,
+    /// Where to look for the member's metrics, besides its endpoint.
+    metrics_urls: Vec<String>,
 }
 
 /// What etcd uses at the start of the trial.
@@ -34,13 +37,18 @@ pub(crate) struct Usage {
 impl Member {
     /// Finds the directory's owner among the endpoints, and checks that it suits a trial. Another member's snapshots
     /// may lie outside this WAL, and would show that member's results.
-    pub(super) async fn find(connector: &Connector, directory: &MemberDirectory) -> Result<(Member, StatusResponse)> {
+    pub(super) async fn find(
+        connector: &Connector,
+        directory: &MemberDirectory,
+        metrics_urls: &[String],
+    ) -> Result<(Member, StatusResponse)> {
         let mut problems = String::new();
         for endpoint in &connector.endpoints {
             let member = Member {
                 connector: connector.to(endpoint),
                 endpoint: endpoint.clone(),
                 owner: directory.owner,
+                metrics_urls: metrics_urls.to_vec(),
             };
             match member.connect().await {
                 Ok((client, status)) => {
@@ -73,19 +81,28 @@ impl Member {
         Ok((client, status))
     }
 
-    /// The figures from `/metrics` are left out if the client port does not serve them.
-    pub(super) async fn usage(&self) -> Result<Usage> {
+    /// `None` if none of the URLs serves this member's metrics.
+    pub(super) async fn scrape(&self) -> Option<Scrape> {
+        for url in self.metrics_urls.iter().chain([&self.endpoint]) {
+            let origin = Origin::of(url, &self.connector);
+            let fetch = async { Scrape::fetch(&origin, origin.connect(&self.connector).await?).await };
+            if let Ok(Ok(scrape)) = tokio::time::timeout(self.connector.globals.command_timeout, fetch).await
+                && scrape.member_id() == Some(self.owner.node_id)
+            {
+                return Some(scrape);
+            }
+        }
+        None
+    }
+
+    pub(super) async fn usage(&self, scrape: Option<&Scrape>) -> Result<Usage> {
         let (_, status) = self.connect().await?;
-        let origin = Origin::of(&self.endpoint, &self.connector);
-        let timeout = self.connector.globals.command_timeout;
-        let response = tokio::time::timeout(timeout, origin.get(&self.connector, "/metrics")).await;
-        let metrics = response.ok().and_then(|response| response.ok());
-        let metrics = metrics.map_or(String::new(), |response| response.body);
+        let gauge = |name| scrape?.value(name);
         Ok(Usage {
             file_bytes: status.db_size.max(0) as u64,
             bytes_in_use: u64::try_from(status.db_size_in_use).ok(),
-            resident_bytes: gauge(&metrics, "process_resident_memory_bytes").map(|bytes| bytes as u64),
-            quota: gauge(&metrics, "etcd_server_quota_backend_bytes").map(|bytes| bytes as i64),
+            resident_bytes: gauge("process_resident_memory_bytes").map(|bytes| bytes as u64),
+            quota: gauge("etcd_server_quota_backend_bytes").map(|bytes| bytes as i64),
         })
     }
 
@@ -143,11 +160,6 @@ fn check(status: &StatusResponse, is_ringd: bool) -> std::result::Result<(), Str
     Ok(())
 }
 
-/// The value of a series without labels.
-fn gauge(metrics: &str, name: &str) -> Option<f64> {
-    (metrics.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,12 +183,5 @@ mod tests {
         for version in ["3.4.23", "3.8.0-alpha.0", ""] {
             assert!(check(version).unwrap_err().contains("needs 3.5 to 3.7"), "{version}");
         }
-    }
-
-    #[test]
-    fn gauge_is_found_by_its_whole_name() {
-        let metrics = "# HELP size 1\nsize_max 2\nsize 2.5e+07\n";
-        assert_eq!(gauge(metrics, "size"), Some(25e6));
-        assert_eq!(gauge(metrics, "siz"), None);
     }
 }

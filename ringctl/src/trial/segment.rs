@@ -79,7 +79,7 @@ pub(super) fn names_from(names: &[SegmentName], index: u64) -> &[SegmentName] {
 }
 
 /// The segments of a directory, from the one that holds entry `index` on.
-pub(super) fn from_index(directory: &Path, index: u64) -> Result<Vec<Segment>> {
+pub(crate) fn from_index(directory: &Path, index: u64) -> Result<Vec<Segment>> {
     let names = names(directory)?;
     let needed = names_from(&names, index).iter();
     needed

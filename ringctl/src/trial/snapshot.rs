@@ -23,7 +23,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Waits up to `timeout` for the lock on the file.
-    pub(super) fn open(path: &Path, timeout: Duration) -> Result<Snapshot> {
+    pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Snapshot> {
         let file = DataFile::open(path, timeout)?;
         let name = path.display();
         if let (_, Some(_)) = file.sizes() {
@@ -59,7 +59,7 @@ impl Snapshot {
         })
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.file.sizes().0
     }
 

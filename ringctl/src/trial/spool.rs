@@ -19,12 +19,13 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// The space that the trial leaves free on a file system of etcd, and on any other.
 const ETCD_RESERVE_BYTES: u64 = 1 << 30;
 const RESERVE_BYTES: u64 = 64 << 20;
-const REMEDY: &str = "name another directory with --spool-dir";
 
 /// A directory for temporary files.
 #[derive(Debug)]
 pub(crate) struct Spool {
     directory: PathBuf,
+    /// The flag that names another directory.
+    flag: &'static str,
     is_beside_etcd: bool,
     is_in_memory: bool,
 }
@@ -35,7 +36,7 @@ impl Spool {
         let directories = named.map_or_else(temporary::directories, |named| vec![named.to_path_buf()]);
         let (mut usable, mut problems) = (Vec::new(), Vec::new());
         for directory in &directories {
-            match Spool::examine(directory, etcd, needed) {
+            match Spool::examine(directory, "--spool-dir", etcd, needed) {
                 Ok(spool) => usable.push(spool),
                 Err(problem) => problems.push(problem.to_string()),
             }
@@ -43,23 +44,25 @@ impl Spool {
         Ok(best(usable).ok_or_else(|| problems.join("\n"))?)
     }
 
-    fn examine(directory: &Path, etcd: &[&Path], needed: u64) -> Result<Spool> {
-        let unusable = |error| unusable(directory, &error);
+    pub(crate) fn examine(directory: &Path, flag: &'static str, etcd: &[&Path], needed: u64) -> Result<Spool> {
+        let unusable = |error| unusable(directory, flag, &error);
         let resolved = directory.canonicalize().map_err(unusable)?;
         let device = fs::metadata(directory).map_err(unusable)?.dev();
         let is_inside = |etcd: &&Path| etcd.canonicalize().is_ok_and(|etcd| resolved.starts_with(etcd));
         if etcd.iter().any(is_inside) {
             let directory = directory.display();
-            return Err(format!("{directory} is in etcd's directory, where the trial writes nothing; {REMEDY}").into());
+            let remedy = remedy(flag);
+            return Err(format!("{directory} is in etcd's directory, where the trial writes nothing; {remedy}").into());
         }
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let spool = Spool {
             directory: directory.to_path_buf(),
+            flag,
             is_beside_etcd: (etcd.iter()).any(|etcd| fs::metadata(etcd).is_ok_and(|found| found.dev() == device)),
             is_in_memory: is_in_memory(&mounts, device),
         };
         let file = spool.create()?;
-        File::open(file.path()).map_err(|error| format!("the trial needs /proc: {error}"))?;
+        File::open(file.path()).map_err(|error| format!("ringctl needs /proc: {error}"))?;
         spool.require(needed)?;
         Ok(spool)
     }
@@ -78,20 +81,26 @@ impl Spool {
     }
 
     /// Fails unless `bytes` more leave the reserve free.
-    pub(super) fn require(&self, bytes: u64) -> Result<()> {
+    pub(crate) fn require(&self, bytes: u64) -> Result<()> {
         let reserve = if self.is_beside_etcd {
             ETCD_RESERVE_BYTES
         } else {
             RESERVE_BYTES
         };
+        let remedy = remedy(self.flag);
         space::check_directory(&self.directory, bytes.saturating_add(reserve))
-            .map_err(|error| format!("{error}; the trial leaves {} of that free; {REMEDY}", size(reserve)).into())
+            .map_err(|error| format!("{error}; ringctl leaves {} of that free; {remedy}", size(reserve)).into())
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.is_in_memory
     }
 
     pub(super) fn create(&self) -> Result<UnnamedFile> {
-        let file = temporary::file_in(&self.directory).map_err(|error| unusable(&self.directory, &error))?;
+        let file = temporary::file_in(&self.directory).map_err(|error| unusable(&self.directory, self.flag, &error))?;
         Ok(UnnamedFile {
             file,
+            flag: self.flag,
             directory: self.directory.clone(),
             length: 0,
         })
@@ -108,11 +117,13 @@ impl Spool {
     }
 }
 
-fn unusable(directory: &Path, error: &io::Error) -> String {
-    format!(
-        "failed to use {} for the copies: {error}; {REMEDY}",
-        directory.display()
-    )
+fn remedy(flag: &str) -> String {
+    format!("name another directory with {flag}")
+}
+
+fn unusable(directory: &Path, flag: &str, error: &io::Error) -> String {
+    let directory = directory.display();
+    format!("failed to use {directory} for the copies: {error}; {}", remedy(flag))
 }
 
 /// Copies in memory come last, because they can get etcd killed, whereas those on its disk only slow it.
@@ -130,6 +141,7 @@ fn is_in_memory(mounts: &str, device: u64) -> bool {
 pub(crate) struct UnnamedFile {
     file: File,
     directory: PathBuf,
+    flag: &'static str,
     pub length: u64,
 }
 
@@ -139,7 +151,7 @@ impl UnnamedFile {
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<()> {
-        let unusable = |error| unusable(&self.directory, &error);
+        let unusable = |error| unusable(&self.directory, self.flag, &error);
         temporary::append(&mut self.file, self.length, bytes).map_err(unusable)?;
         self.length += bytes.len() as u64;
         Ok(())
@@ -191,6 +203,7 @@ mod tests {
         let choose = |names: &[&str]| {
             let spools = names.iter().map(|name| Spool {
                 directory: name.into(),
+                flag: "--spool-dir",
                 is_beside_etcd: *name == "etcd",
                 is_in_memory: *name == "memory",
             });

@@ -47,7 +47,7 @@ pub(crate) struct Store<'a> {
 
 impl<'a> Store<'a> {
     /// Imports a snapshot, as the state after the entry at `applied`.
-    pub(super) fn import(
+    pub(crate) fn import(
         snapshot: &DataFile,
         applied: Position,
         spool: &'a Spool,
@@ -92,7 +92,7 @@ impl<'a> Store<'a> {
     }
 
     /// Applies the request of the next entry.
-    pub(super) fn apply(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Result<Outcome> {
+    pub(crate) fn apply(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Result<Outcome> {
         let fetched = self.fetch(request)?;
         let committed = CommittedEntry {
             index: entry.index,

@@ -20,7 +20,7 @@ pub(crate) struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
-pub(super) fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
@@ -28,11 +28,11 @@ pub(super) fn escape(text: &str) -> String {
         .replace('\'', "&#39;")
 }
 
-pub(super) fn colour(member: usize) -> String {
+pub(crate) fn colour(member: usize) -> String {
     format!("c{}", member % COLOURS)
 }
 
-fn figure(title: &str, note: &str, body: &str) -> String {
+pub(crate) fn figure(title: &str, note: &str, body: &str) -> String {
     let body = if body.is_empty() {
         "<p class='empty'>Nothing to draw</p>"
     } else {

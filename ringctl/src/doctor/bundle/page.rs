@@ -24,17 +24,11 @@ pub(super) fn render(
     load: &LoadReport,
     space: &Space,
 ) -> String {
-    let title = escape(&format!(
-        "Cluster {}",
-        overview.cluster_id.as_deref().unwrap_or("report")
-    ));
+    let title = format!("Cluster {}", overview.cluster_id.as_deref().unwrap_or("report"));
     let time = time();
     let mut page = format!(
-        "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
-         <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <meta name='viewport' content='width=device-width, initial-scale=1'>\n\
-         <title>{title}</title><style>{STYLE}</style></head><body>\n\
-         <header><h1>{title}</h1><p>{time}, observed for {:?} by ringctl {}</p></header>\n{}",
+        "<header><h1>{}</h1><p>{time}, observed for {:?} by ringctl {}</p></header>\n{}",
+        escape(&title),
         exam.plan.duration,
         env!("CARGO_PKG_VERSION"),
         definitions(overview.facts()),
@@ -54,7 +48,18 @@ pub(super) fn render(
             page += &format!("<h2>{heading}</h2><section class='grid'>{cards}</section>\n");
         }
     }
-    page + "</body></html>\n"
+    document(&title, &page)
+}
+
+/// A whole page around the HTML of its body.
+pub(crate) fn document(title: &str, body: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
+         <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
+         <meta name='viewport' content='width=device-width, initial-scale=1'>\n\
+         <title>{}</title><style>{STYLE}</style></head><body>\n{body}</body></html>\n",
+        escape(title)
+    )
 }
 
 pub(super) fn time() -> String {

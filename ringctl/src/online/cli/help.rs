@@ -15,7 +15,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Standby cluster commands", "promote replicate switchover"),
     ("Concurrency commands", "elect lock"),
     ("Authentication commands", "auth role user"),
-    ("Diagnostic commands", "diff doctor status top trial ui usage"),
+    ("Diagnostic commands", "diff doctor replay status top trial ui usage"),
     ("Utility commands", "check completion help make-mirror options version"),
 ];
 const OFFLINE_GROUP: &str = "Offline commands, for backups and data directories";

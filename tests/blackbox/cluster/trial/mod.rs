@@ -2,7 +2,9 @@
 
 mod files;
 mod live;
+mod replay;
 mod targets;
+mod workload;
 
 use crate::backup::harness::{output, ringctl};
 use serde_json::Value;
