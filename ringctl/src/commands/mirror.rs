@@ -12,7 +12,7 @@ use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{
     DeleteRangeRequest, Event, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
-use ringd_client::{Bytes, Client};
+use ringd_client::{Bytes, Client, Reason};
 use std::cell::Cell;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -64,6 +64,8 @@ struct Mirror {
     operations_max: usize,
     /// Whether the initial copy gives each key its own revision, in key order, as etcdctl does.
     keeps_order: bool,
+    /// The most keys in a transaction of the initial copy. It falls when the destination refuses that many.
+    batch_keys: Cell<usize>,
     writes: Cell<usize>,
 }
 
@@ -97,6 +99,7 @@ impl MakeMirror {
                 .filter(|max| *max > 0)
                 .unwrap_or(usize::MAX),
             keeps_order: invocation.program == Program::Etcdctl,
+            batch_keys: Cell::new(BATCH_KEYS_MAX),
             writes: Cell::new(0),
         };
         tokio::select! {
@@ -145,11 +148,25 @@ impl Mirror {
                 let keys = (BATCH_BYTES_MAX / largest).clamp(1, BATCH_KEYS_MAX.min(self.operations_max));
                 (keys, (COPY_BYTES_MAX / (keys * largest)).clamp(1, COPY_CALLS_MAX))
             };
-            let batches =
-                stream::iter(page.kvs.chunks(keys)).map(|batch| self.write(batch.iter().map(|kv| self.put(kv))));
+            let batches = stream::iter(page.kvs.chunks(keys)).map(|batch| self.copy_batch(batch));
             batches.buffer_unordered(calls).try_collect::<()>().await?;
         }
         revision.ok_or_else(|| Failure::error("the source returned no response to the initial read"))
+    }
+
+    /// Splits the batch if the destination's `--max-txn-ops` is lower, which no call reveals.
+    async fn copy_batch(&self, mut rest: &[KeyValue]) -> Result {
+        while !rest.is_empty() {
+            let (batch, later) = rest.split_at(rest.len().min(self.batch_keys.get()));
+            match self.write(batch.iter().map(|kv| self.put(kv))).await {
+                Ok(()) => rest = later,
+                Err(error) if batch.len() > 1 && error.reason() == Some(Reason::TooManyOperations) => {
+                    self.batch_keys.update(|keys| keys.min(batch.len() / 2));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
 
     async fn replay(&self, events: &[Event]) -> Result {
@@ -160,7 +177,7 @@ impl Mirror {
                 EventType::Delete => Request::RequestDeleteRange(DeleteRangeRequest::key(self.rename(&kv.key))),
             })
         };
-        self.write(events.iter().filter_map(operation)).await
+        Ok(self.write(events.iter().filter_map(operation)).await?)
     }
 
     fn put(&self, kv: &KeyValue) -> Request {
@@ -168,7 +185,7 @@ impl Mirror {
     }
 
     /// Makes one revision in the destination cluster.
-    async fn write(&self, operations: impl Iterator<Item = Request>) -> Result {
+    async fn write(&self, operations: impl Iterator<Item = Request>) -> std::result::Result<(), ringd_client::Error> {
         let success = Vec::from_iter(operations.map(|request| RequestOp { request: Some(request) }));
         let count = success.len();
         let request = TxnRequest {

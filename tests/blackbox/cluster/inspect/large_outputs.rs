@@ -98,3 +98,19 @@ fn puts_of_a_first_copy_share_their_syncs() {
     let syncs: u64 = metrics.lines().find_map(count).unwrap();
     assert!((1..300).contains(&syncs), "{syncs}");
 }
+
+#[test]
+fn first_copy_fits_a_destination_with_a_low_max_txn_ops() {
+    let source = sole_member(Program::Ringd, &[]);
+    fill(&source, 1500, |_| 100);
+    let expected = stdout(&source, "get /app/ --prefix");
+    for flag in ["--max-txn-ops=1", "--max-txn-ops=15"] {
+        let destination = sole_member(Program::Ringd, &[flag]);
+        let mut mirror = command(&source, &format!("make-mirror {}", destination.address()));
+        let mut mirror = KillOnDrop(mirror.spawn().unwrap());
+        wait::until("the keys are copied", || {
+            assert_eq!(mirror.0.try_wait().unwrap(), None, "{flag}");
+            stdout(&destination, "get /app/ --prefix --consistency=s") == expected
+        });
+    }
+}
