@@ -90,7 +90,7 @@ pub fn dry_run(
     let (mut member, reading) = read_member(directories)?;
     let store = rehearse(&member.inputs(compression), progress)?;
     member.warn_of_skipped(&store.skipped);
-    member.warnings.extend(restricted_users_warning(&member)?);
+    member.warnings.extend(authentication_warnings(&member)?);
     let (volumes, export) = check_space(directories, &member, &store)?;
     Ok(DryRunOutcome::Imports(Box::new(ImportForecast {
         identity: member.log.identity,
@@ -118,11 +118,11 @@ fn read_member(directories: &SnapAndWalDirs) -> Result<(EtcdMember, Duration), C
     }
 }
 
-/// Names the users whose transactions an early etcd 3.5 or 3.6 may apply while ringd denies them. The files do not
-/// record etcd's patch version.
-fn restricted_users_warning(member: &EtcdMember) -> Result<Option<String>, ConversionError> {
+/// Warns of the requests that etcd 3.5 or 3.6 may apply while ringd denies them. The files do not record etcd's patch
+/// version.
+fn authentication_warnings(member: &EtcdMember) -> Result<Vec<String>, ConversionError> {
     if member.version >= MinorVersion::ours() || member.database.state.members.len() < 2 {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let mut is_enabled = false;
     let mut users = Vec::new();
@@ -142,12 +142,21 @@ fn restricted_users_warning(member: &EtcdMember) -> Result<Option<String>, Conve
         let others = users.drain(NAMED_USERS_MAX..).count();
         users.push(format!("and {others} more"));
     }
-    Ok((is_enabled && !users.is_empty()).then(|| {
-        format!(
+    let mut warnings = Vec::new();
+    if is_enabled && !users.is_empty() {
+        warnings.push(format!(
             "the other members must run etcd 3.5.30, 3.6.11 or later, because these users lack the role root: {}",
             users.join(", ")
-        )
-    }))
+        ));
+    }
+    if is_enabled && member.version.ignores_permissions_under_alarm() {
+        warnings.push(
+            "etcd 3.5 checks no permissions after an alarm is raised, so its data can diverge from ringd's; migrate \
+             only without alarms, and well below the quota"
+                .to_string(),
+        );
+    }
+    Ok(warnings)
 }
 
 fn check_space(

@@ -47,6 +47,19 @@ pub async fn monitor(core: CoreHandle, leader_changed: Rc<serve::Notify>) {
             .map(|versions| MinorVersion::parse(&versions.as_ref()?.etcdserver))
             .collect();
         let current = status.cluster_version.as_deref().and_then(MinorVersion::parse);
+        let mut real = versions
+            .iter()
+            .flatten()
+            .filter_map(|response| MinorVersion::parse(response.real()));
+        if !status.alarms.is_empty()
+            && real.any(MinorVersion::ignores_permissions_under_alarm)
+            && cx.core.with_reads(|reads| reads.permissions()).is_some()
+        {
+            tracing::error!(
+                "a member runs etcd 3.5, which checks no permissions after an alarm is raised, so its data can \
+                 diverge from the others'; disarm the alarm, and compare the members"
+            );
+        }
         match version::decide(current, &members, status.downgrade.as_ref()) {
             Ok(Some(version)) => cx.post(Request::SetClusterVersion {
                 version: version.to_string(),

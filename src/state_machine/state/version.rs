@@ -37,6 +37,11 @@ impl MinorVersion {
         MinorVersion::parse(CLUSTER_VERSION).expect("CLUSTER_VERSION is a valid version")
     }
 
+    /// Whether etcd of this version checks no permissions from when it applies an alarm until that is disarmed.
+    pub fn ignores_permissions_under_alarm(self) -> bool {
+        self == MinorVersion { major: 3, minor: 5 }
+    }
+
     /// The previous minor version of the same major version, if any.
     pub fn previous(self) -> Option<MinorVersion> {
         let minor = self.minor.checked_sub(1)?;

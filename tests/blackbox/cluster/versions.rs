@@ -1,13 +1,15 @@
 //! The cluster version, which is the lowest of the members' versions, in clusters with older etcd members.
 
+use ringd_proto::etcdserverpb::AlarmType;
 use support::{
     block_on,
     cluster::{Cluster, LOOSE, STEADY},
     conversion,
-    etcd::{PUT, get_prefix, put},
+    etcd::{ALARM, PUT, get_prefix, put, raise_alarm},
     exited::ProcessOutput,
     http,
     server::Program,
+    users::AuthTokenClient,
     wait,
 };
 
@@ -164,7 +166,13 @@ fn old_etcd_with_authentication_migrates_if_all_users_have_the_role_root() {
     }
     await_forecast(&cluster, "these users lack the role root: \"app\"");
     run(&cluster, 0, "user grant-role app root").expect(0, &[]);
-    await_forecast(&cluster, "will succeed.");
+    wait::until("only the warning of alarms remains", || {
+        let forecast = ProcessOutput::of(conversion::ringctl(&cluster.members[0], &["import", "--dry-run"])).output;
+        let is_only = forecast.matches("Warning: ").count() == 1 && forecast.contains("will succeed");
+        (is_only && forecast.contains("checks no permissions after an alarm"))
+            .then_some(())
+            .ok_or(forecast)
+    });
 
     migrate(&mut cluster, 0);
     run(&cluster, 0, "auth disable").expect(0, &[]);
@@ -182,6 +190,19 @@ fn old_etcd_with_authentication_migrates_if_all_users_have_the_role_root() {
     run(&cluster, 0, "auth enable").expect(1, &["etcd 3.5.1", "lacks the role root"]);
     run(&cluster, 0, "user delete late").expect(0, &[]);
     run(&cluster, 0, "auth enable").expect(0, &[]);
+
+    let reports_alarm = || {
+        cluster.members[0]
+            .log()
+            .contains("checks no permissions after an alarm")
+    };
+    assert!(!reports_alarm());
+    cluster.members[0].with_channel(async |channel| {
+        let root = AuthTokenClient::login(&channel, "root", "secret").await.unwrap();
+        root.ok(&channel, ALARM, &raise_alarm(7, AlarmType::Nospace)).await;
+    });
+    wait::until("the leader reports the alarm", reports_alarm);
+    run(&cluster, 0, "alarm disarm").expect(0, &[]);
 
     migrate(&mut cluster, 1);
     migrate(&mut cluster, 2);
