@@ -7,6 +7,7 @@ use ringd_proto::depth::{DecodeError, INVALID_UTF8};
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::state::StateError;
+use ringd_state_machine::state::arrival::ArrivalError;
 use ringd_state_machine::state::prefix_quotas::QuotaChangeError;
 use ringd_state_machine::state::standby::StandbyError;
 use ringd_state_machine::state_table::MemberState;
@@ -49,10 +50,17 @@ pub(super) fn login_required() -> Status {
     )
 }
 
-/// A transaction asks for more than `limit` of something that only the store's content shows. It had no effect.
-pub(super) fn txn_exceeds(limit: u64, what: &str) -> Status {
-    let message = format!("etcdserver: request is too large: the transaction has more than {limit} {what}; split it");
-    Status::new(Code::ResourceExhausted, message)
+/// The status for a request that exceeds one of ringd's own limits. It had no effect.
+pub(super) fn on_arrival(error: ArrivalError) -> Status {
+    let code = match error {
+        ArrivalError::KeptValues { .. }
+        | ArrivalError::VisitedKeys
+        | ArrivalError::ReadMemory { .. }
+        | ArrivalError::AccountsFull
+        | ArrivalError::TooManyAlarms => Code::ResourceExhausted,
+        ArrivalError::LongName | ArrivalError::TooManyPeerUrls | ArrivalError::InvalidPeerUrls => Code::InvalidArgument,
+    };
+    Status::new(code, error.to_string())
 }
 
 /// The client has canceled the call.
@@ -204,17 +212,6 @@ pub(super) fn too_large() -> Status {
 /// The status for a call whose `client-api-version` metadata is not valid UTF-8.
 pub(super) fn unknown_version() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: invalid client api version")
-}
-
-/// The response would need more memory than the whole budget for reads.
-pub(super) fn exceeds_read_memory(max: usize) -> Status {
-    Status::new(
-        Code::ResourceExhausted,
-        format!(
-            "etcdserver: request is too large: it needs more than the {max} bytes that --memory-budget leaves for \
-             reads; request fewer keys at a time"
-        ),
-    )
 }
 
 /// The status for a failed page read. etcd has no such error: it maps its file into memory and would die of a signal.

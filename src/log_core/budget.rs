@@ -85,6 +85,13 @@ impl MemoryBudget {
         self.log_core.pool.of(class).ceiling
     }
 
+    /// The [`read_memory_max`] of a member with this budget whose index takes `index_bytes`.
+    pub fn read_memory_beside(&self, index_bytes: usize, max_request_bytes: usize) -> usize {
+        let pool = Pool::new(self.log_core.pool);
+        pool.take(Class::Index, index_bytes);
+        read_memory_max(&pool, max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES))
+    }
+
     /// The size of each serve core's page cache. It holds only the pages of reads in progress.
     pub fn page_cache(&self, serve_cores: usize) -> usize {
         (self.page_caches / serve_cores).min(SERVE_CORE_CACHE_BYTES)
@@ -165,6 +172,12 @@ impl MemoryBudget {
             },
         }
     }
+}
+
+/// The most memory that one read may reserve. It is never less than the largest message, of `message_bytes`.
+#[inline]
+pub fn read_memory_max(pool: &Pool, message_bytes: usize) -> usize {
+    (pool.reachable(Class::Reads) / 2).max(message_bytes)
 }
 
 /// A running member's budget and its pool. A default budget follows the container's limit. Clones share it.
@@ -271,7 +284,7 @@ fn overcommit_warning(requested: u64, machine: u64) -> Option<String> {
 }
 
 /// RAM or the cgroup's limit, whichever is less.
-fn available_memory() -> u64 {
+pub fn available_memory() -> u64 {
     machine_memory().min(MemoryLimitFiles::of_this_process().read().unwrap_or(u64::MAX))
 }
 

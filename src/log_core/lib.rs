@@ -47,6 +47,7 @@ mod storage;
 pub mod write_time;
 
 pub use apply::loader::stored_bytes;
+pub use apply::pause::exceeds_memory as deletes_too_much;
 pub use membership::autopilot::AutopilotAction;
 pub use membership::recovery::bump as recovery_bump;
 pub use repair::phases::RepairAllowance;

@@ -7,9 +7,6 @@ pub(crate) const LOGINS_WAITING_MAX: usize = 20_000;
 /// How long a login waits for its turn to be hashed: the time of about a thousand hashes of the default cost. etcd has
 /// no such limit.
 pub(crate) const LOGIN_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The encoded size of all users and roles at which additions are refused. They are outside the memory budget and the
-/// quota, and each must fit one value of the page file.
-pub(crate) const ACCOUNT_BYTES_MAX: usize = 64 << 20;
 /// Verified passwords that are cached, so that a repeated login skips bcrypt.
 pub(crate) const PASSWORD_CACHE_ENTRIES: usize = 1024;
 /// Entries in each serve core's cache of credentials by token.

@@ -80,17 +80,6 @@ pub const COMPACTION_READER_GRACE: Duration = Duration::from_secs(1);
 pub(crate) const API_MEMORY_POLL: Duration = Duration::from_millis(5);
 /// Copies of a value that a sort or a compare holds at once, while it reads the next one.
 pub(crate) const API_VALUE_COPIES: usize = 3;
-/// Memory per range of a streamed transaction, apart from its keys.
-pub(crate) const API_STREAMED_RANGE_BYTES: usize = 1 << 10;
-/// Memory per operation of a transaction's response that returns no records.
-pub(crate) const TXN_OPERATION_BYTES: usize = 128;
-/// The memory that the steps of one transaction's response may take even with a small budget: 32 768 ranges.
-pub(crate) const TXN_STEPS_BYTES_MIN: usize = 32 << 20;
-/// A transaction whose response needs more memory than this reserves it before it is proposed.
-pub(crate) const TXN_UNRESERVED_BYTES: usize = 64 << 10;
-/// The values that a transaction's puts keep with `ignore_value` may take this part of the available memory. Each
-/// member holds up to three copies of them, outside its budget.
-pub(crate) const TXN_KEPT_VALUES_PART: u64 = 8;
 /// The ranges over several keys that a transaction's response evaluates without yielding. Each may take a whole slice.
 pub(crate) const TXN_INLINE_SCANS: usize = 16;
 /// Responses up to this size are built inline even when response memory is over budget: a waiting call would use about

@@ -7,9 +7,3 @@ pub(crate) const TASK_REQUEST_BYTES_MAX: usize = 64 << 20;
 pub(crate) const OPEN_TASK_REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A request up to this size is smaller than its task, and is not counted. So ordinary logins and locks always pass.
 pub(crate) const TASK_REQUEST_BYTES_FREE: usize = 2 << 10;
-/// The most peer URLs of one member. Probes try them in turn.
-pub(crate) const MEMBER_URLS_MAX: usize = 64;
-/// The total length of one member's peer URLs. Each status query copies them.
-pub(crate) const MEMBER_URL_BYTES_MAX: usize = 16 << 10;
-/// The number of alarms at which clients cannot raise more. Each status query copies the alarms.
-pub(crate) const ALARMS_MAX: usize = 1024;

@@ -2,13 +2,14 @@
 
 use crate::core::{Context, TaskExit};
 use crate::error;
-use crate::limits::{API_DIRECT_BYTES, API_STREAMED_RANGE_BYTES};
+use crate::limits::API_DIRECT_BYTES;
 use crate::read::sorted::SortMemory;
 use crate::read::streamed::StreamedResponse;
 use crate::read::walk::{RangeIterator, fill, value_memory, with_value};
 use prost::Message;
 use ringd_proto::etcdserverpb::{Compare, RangeRequest, ResponseHeader, TxnRequest};
 use ringd_reactor::serve;
+use ringd_state_machine::limits::arrival::TXN_RANGE_BYTES;
 use ringd_state_machine::state::compare::{self, TxnRangeCompareEvaluator};
 use ringd_state_machine::state::plan;
 use ringd_state_machine::state::range::{RangeEvaluator, ReadableRevisions};
@@ -24,7 +25,7 @@ pub(super) async fn send(
     let comparing = evaluate_compares(cx, &request, readable.revision).await?;
     let mut memory = SortMemory::new(cx);
     let ranges = request.success.len().max(request.failure.len());
-    let bytes = ranges * API_STREAMED_RANGE_BYTES + request.encoded_len();
+    let bytes = ranges * TXN_RANGE_BYTES + request.encoded_len();
     if bytes > API_DIRECT_BYTES {
         memory.reserve(cx, bytes).await?;
     }

@@ -13,6 +13,7 @@
 use super::scan_queue::ScanTickets;
 use crate::limits::JSON_STALLED_BUFFERS_PART;
 use crate::limits::backup::{SCAN_VALUES_BYTES, SCANS_RUNNING_MAX};
+use ringd_log_core::budget::read_memory_max;
 use ringd_log_core::limits::snapshots::SNAPSHOT_CACHE_BYTES;
 use ringd_memory::pool::{Class, Pool};
 use std::sync::Arc;
@@ -47,7 +48,7 @@ struct ReadMemoryBudgetState {
 
 impl ReadMemoryBudgetState {
     fn max(&self) -> usize {
-        (self.pool.reachable(Class::Reads) / 2).max(self.message_bytes)
+        read_memory_max(&self.pool, self.message_bytes)
     }
 
     /// The most spare memory that may be held now.

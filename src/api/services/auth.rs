@@ -3,13 +3,13 @@
 use crate::auth::passwords::COMMON_LANE;
 use crate::core::{Context, run_password_job};
 use crate::error;
-use crate::limits::auth::ACCOUNT_BYTES_MAX;
 use crate::method::Permission;
 use crate::peers::versions;
 use ringd_log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::*;
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::{AuthError, AuthResponse, ROOT};
+use ringd_state_machine::state::arrival;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::sync::Arc;
@@ -63,11 +63,10 @@ async fn require_root(cx: &Context) -> Result<(), Status> {
 /// because etcd has no such limit.
 async fn check_space(cx: &Context) -> Result<(), Status> {
     // The proposal of any other caller is denied.
-    if cx.authorize(Permission::Root).is_err() || cx.query(rpc::Status {}).await?.account_bytes < ACCOUNT_BYTES_MAX {
+    if cx.authorize(Permission::Root).is_err() {
         return Ok(());
     }
-    let text = format!("etcdserver: users and roles exceed the limit of {ACCOUNT_BYTES_MAX} bytes; delete some first");
-    Err(Status::new(Code::ResourceExhausted, text))
+    arrival::check_account_space(cx.query(rpc::Status {}).await?.account_bytes).map_err(error::on_arrival)
 }
 
 /// The hash of a new password. The permission is checked first, so that a denied caller cannot delay logins.
@@ -76,16 +75,6 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
     let passwords = cx.authenticator(|authenticator| authenticator.passwords());
     let hash = run_password_job(&cx.core, COMMON_LANE, cx.closed(), move || passwords.hash(&password)).await?;
     hash.map_err(|error| Status::new(Code::Unknown, error.to_string()))
-}
-
-/// Rejects a name that is too long for a key of the page file. Only names that come from etcd are stored shortened.
-fn check_name(name: &str) -> Result<(), Status> {
-    if name.len() <= KEY_MAX_BYTES {
-        Ok(())
-    } else {
-        let text = format!("etcdserver: name exceeds the limit of {KEY_MAX_BYTES} bytes");
-        Err(Status::new(Code::InvalidArgument, text))
-    }
 }
 
 /// A user without the role `root`. It is read through the log, because views have no users while authentication is off.
@@ -197,7 +186,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
 }
 
 pub(super) async fn user_add(cx: &Context, mut request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
-    check_name(&request.name)?;
+    arrival::check_name(&request.name).map_err(error::on_arrival)?;
     check_space(cx).await?;
     if !request.options.is_some_and(|options| options.no_password) {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
@@ -295,7 +284,7 @@ pub(super) async fn user_revoke_role(
 }
 
 pub(super) async fn role_add(cx: &Context, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
-    check_name(&request.name)?;
+    arrival::check_name(&request.name).map_err(error::on_arrival)?;
     check_space(cx).await?;
     let name = request.name.clone();
     let log = |by: &str| info!(by, "role-name" = name, "created a role");

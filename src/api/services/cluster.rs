@@ -4,12 +4,10 @@ use crate::core::{Context, ViewBasis};
 use crate::error;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
 use crate::limits::assembly::DEPARTURE_DRAINS_MAX;
-use crate::limits::services::{MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX};
 use crate::method::Method;
 use crate::peers::forward::forward_promotion;
 use crate::peers::profiles;
 use crate::peers::task_context::PeerTaskContext;
-use ringd_config::urls::strict_url;
 use ringd_log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
 use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_log_core::mailbox::rpc;
@@ -20,8 +18,8 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_reactor::serve;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_state_machine::state::identity;
 use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::{arrival, identity};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -51,20 +49,6 @@ fn message_of(member: &Member) -> MemberMessage {
 
 fn messages_of(members: &[Member]) -> Vec<MemberMessage> {
     members.iter().map(message_of).collect()
-}
-
-/// Validates peer URLs and returns their canonical form. An empty list or an invalid URL is rejected. etcd accepts both
-/// in a `MemberUpdate`, and its other members then panic.
-fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
-    if given.len() > MEMBER_URLS_MAX || given.iter().map(String::len).sum::<usize>() > MEMBER_URL_BYTES_MAX {
-        let text =
-            format!("etcdserver: peer URLs exceed the limit of {MEMBER_URLS_MAX}, or {MEMBER_URL_BYTES_MAX} bytes");
-        return Err(Status::new(Code::InvalidArgument, text));
-    }
-    let bad = || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
-    let urls = given.iter().map(|text| strict_url(text).map(|url| url.text));
-    let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(|_| bad())?;
-    if urls.is_empty() { Err(bad()) } else { Ok(urls) }
 }
 
 /// The header for responses that have no store revision.
@@ -166,7 +150,7 @@ async fn propose_change(
 
 pub(super) async fn add(cx: &Context, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
     // etcd sorts and normalizes the URLs of a new member, but keeps those of an update as given.
-    let mut peer_urls = peer_urls(&request.peer_ur_ls)?;
+    let mut peer_urls = arrival::peer_urls(&request.peer_ur_ls).map_err(error::on_arrival)?;
     peer_urls.sort();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let id = identity::added_member_id(&peer_urls, now.as_secs());
@@ -191,7 +175,7 @@ pub(super) async fn remove(cx: &Context, request: MemberRemoveRequest) -> Result
 }
 
 pub(super) async fn update(cx: &Context, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
-    peer_urls(&request.peer_ur_ls)?;
+    arrival::peer_urls(&request.peer_ur_ls).map_err(error::on_arrival)?;
     let update = MemberChange::Update {
         id: request.id,
         peer_urls: request.peer_ur_ls,

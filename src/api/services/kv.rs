@@ -1,13 +1,13 @@
 //! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
-use super::txn_response::ResponseMemory;
+use super::txn_response;
 use crate::core::keyed::KeyedRequest;
 use crate::core::{
     CallParts, Caller, Context, PendingRead, ProgressHints, Proposal, TaskExit, TaskPriority, WriteRequest,
 };
 use crate::encode::SinglePutTxnResponse;
 use crate::error;
-use crate::limits::{SPARE_TXN_OPERATIONS_MAX, TXN_KEPT_VALUES_PART};
+use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use crate::read::buffered::{self, AppliedWrite};
 use crate::read::point;
 use crate::read::range::serve_range;
@@ -22,7 +22,7 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
-use ringd_state_machine::limits::TXN_VISITED_KEYS_MAX;
+use ringd_state_machine::state::arrival::{self, TxnMemoryLimits, TxnResponseMemory};
 use ringd_state_machine::state::cost::{self, TxnEstimate};
 use ringd_state_machine::state::delta::GuardedPut;
 use ringd_state_machine::state::outcome::{ApplyResponse, PutOutcome};
@@ -147,19 +147,15 @@ pub(super) fn txn(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, mess
 }
 
 /// A transaction's cost, and the memory to reserve for its response. Fails if it is too costly to be applied at once.
-fn estimate_txn(parts: &CallParts<'_>, request: &TxnRequest) -> Result<(WriteCost, Option<ResponseMemory>), Status> {
+fn estimate_txn(parts: &CallParts<'_>, request: &TxnRequest) -> Result<(WriteCost, Option<TxnResponseMemory>), Status> {
     let keys = parts.reads.index.pin();
-    let limits = &parts.env.settings.memory;
+    let settings = &parts.env.settings.memory;
+    let limits = TxnMemoryLimits {
+        available: settings.budget.available(),
+        read_max: settings.reads.max(),
+    };
     let estimate = TxnEstimate::of(request, &keys);
-    let kept_max = limits.budget.available() / TXN_KEPT_VALUES_PART;
-    if estimate.kept_bytes as u64 > kept_max {
-        return Err(error::txn_exceeds(kept_max, "bytes in puts with ignore_value"));
-    }
-    let memory = ResponseMemory::of(&estimate, keys.view().revision, limits.reads.max())?;
-    if estimate.visited_keys() > TXN_VISITED_KEYS_MAX {
-        let what = "keys in ranges between its writes";
-        return Err(error::txn_exceeds(TXN_VISITED_KEYS_MAX as u64, what));
-    }
+    let memory = arrival::check_txn(&estimate, keys.view().revision, limits).map_err(error::on_arrival)?;
     Ok((estimate.cost, memory))
 }
 
@@ -181,12 +177,12 @@ fn propose_with_memory(
     caller: Caller,
     message: NormalForm,
     cost: WriteCost,
-    memory: ResponseMemory,
+    memory: TxnResponseMemory,
 ) -> Result<(), Status> {
     parts.env.handle().ok_or_else(error::stopped)?;
     let share = parts.hold_write(net, caller, message.bytes().len() + memory.size())?;
     parts.spawn_task(caller, TaskPriority::Long, None, move |cx| async move {
-        let memory = memory.reserve(&cx).await;
+        let memory = txn_response::reserve(&cx, memory).await;
         cx.core.with_calls(|parts, net| {
             parts.release_write(share);
             let memory = Some(Box::new(memory?));

@@ -2,7 +2,6 @@
 
 use crate::core::{CallParts, Caller, Context, ViewBasis};
 use crate::error;
-use crate::limits::services::ALARMS_MAX;
 use crate::method::{Method, Permission};
 use bytes::Bytes;
 use prost::Message;
@@ -18,6 +17,7 @@ use ringd_proto::etcdserverpb::{
 use ringd_proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use ringd_proto::texts::{ALARM_KIND, ALARM_MEMBER, DISK_FULL, NO_LEADER, OUT_OF_SPACE};
 use ringd_rpc::grpc::{Code, Status};
+use ringd_state_machine::state::arrival;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::version::storage_version;
 
@@ -85,10 +85,9 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
         if request.action != AlarmAction::Get as i32 {
             cx.authorize(Permission::Root).map_err(|status| basis.refusal(status))?;
         }
-        if request.action == AlarmAction::Activate as i32 && cx.query(rpc::Status {}).await?.alarms.len() >= ALARMS_MAX
-        {
-            let text = format!("etcdserver: {ALARMS_MAX} alarms are already raised; disarm some first");
-            return Err(basis.refusal(Status::new(Code::ResourceExhausted, text)));
+        if request.action == AlarmAction::Activate as i32 {
+            let raised = cx.query(rpc::Status {}).await?.alarms.len();
+            arrival::check_alarm(&request, raised).map_err(|error| basis.refusal(error::on_arrival(error)))?;
         }
         let request = InternalRaftRequest {
             alarm: Some(request),

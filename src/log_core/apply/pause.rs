@@ -6,6 +6,7 @@
 
 use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::node::Node;
+use crate::memory::MemoryLimits;
 use crate::space::{self, LimitScope};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
@@ -122,7 +123,7 @@ impl ApplyGate {
         let index_max = memory.index_max.saturating_add(memory.index_max / INDEX_PAUSE_MARGIN);
         let is_index_full =
             !self.may_index_grow && !node.is_sole_voter() && space::charged_index_bytes(state, &memory) >= index_max;
-        let room = deletion_room(state, checkpoints);
+        let room = deletion_room(state, &checkpoints.memory());
         let live_keys = state.keys().live_keys();
         if !is_overrun && !is_index_full && live_keys * (DELETION_BYTES + WINDOW_SHARED_KEY_BYTES_MIN) <= room {
             return None;
@@ -186,24 +187,18 @@ fn deleted_keys(request: &InternalRaftRequest, state: &State) -> usize {
 }
 
 /// The memory that the deletions of one entry may take. Small deletions always pass, since they are the remedy.
-fn deletion_room(state: &State, checkpoints: &CheckpointScheduler) -> usize {
-    let memory = checkpoints.memory();
+fn deletion_room(state: &State, memory: &MemoryLimits) -> usize {
     (memory.entry_peak_max.saturating_sub(space::index_bytes(state))).max(memory.unstored_max as usize)
 }
 
 /// Whether apply would pause before the deletions of a client's write. Its member refuses such a write, because the
 /// other members usually have the same memory, and would all stop.
-pub(crate) fn exceeds_memory(
-    payload: &Bytes,
-    cost: WriteCost,
-    state: &State,
-    checkpoints: &CheckpointScheduler,
-) -> bool {
+pub fn exceeds_memory(payload: &Bytes, cost: WriteCost, state: &State, memory: &MemoryLimits) -> bool {
     // The work of a deletion is larger than its memory, so a cheaper write need not be decoded.
-    if cost.work_bytes <= checkpoints.memory().unstored_max as usize {
+    if cost.work_bytes <= memory.unstored_max as usize {
         return false;
     }
     let mut request = InternalRaftRequest::default();
     decode_entry(payload, &mut request).is_ok()
-        && deleted_keys(&request, state) * bytes_per_deletion(state) > deletion_room(state, checkpoints)
+        && deleted_keys(&request, state) * bytes_per_deletion(state) > deletion_room(state, memory)
 }

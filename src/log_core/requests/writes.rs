@@ -160,7 +160,12 @@ impl Requests {
 
     /// Proposes a client's request at once, unless the member has no space for it.
     fn propose(&mut self, cx: &mut LogContext, storage: &mut Storage, proposal: ClientProposal, now: Duration) {
-        if pause::exceeds_memory(&proposal.payload, proposal.cost, &cx.state, storage.checkpoints()) {
+        if pause::exceeds_memory(
+            &proposal.payload,
+            proposal.cost,
+            &cx.state,
+            &storage.checkpoints().memory(),
+        ) {
             return cx.replies.fail(proposal.waiter, RequestDropReason::DeletesTooMuch);
         }
         let is_backlog_full = storage.checkpoints().is_out_of_space()

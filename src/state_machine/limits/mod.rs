@@ -1,5 +1,6 @@
 //! The bounds of the key index, the event window, leases and apply.
 
+pub mod arrival;
 pub mod deltas;
 pub mod quotas;
 pub mod standby;

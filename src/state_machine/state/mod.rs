@@ -37,6 +37,7 @@ pub mod alarm;
 pub mod apply;
 mod apply_quotas;
 mod apply_standby;
+pub mod arrival;
 pub mod authz;
 pub mod backend;
 mod changes;
