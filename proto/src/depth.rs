@@ -130,6 +130,11 @@ pub fn decode_proposal(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result
     plain::fill_proposal(empty, bytes).map_or_else(|| decode_any_proposal(bytes, empty), Ok)
 }
 
+/// The encoded transaction of a log entry that etcd has written. Its encoder never repeats that field.
+pub fn txn_of_entry(entry: &Bytes) -> Option<Bytes> {
+    occurrences(&[entry], ENTRY_TXN).next().map(|txn| entry.slice_ref(txn))
+}
+
 /// Fails if [`decode_proposal`] would, without building the request.
 pub fn check_proposal(bytes: &[u8]) -> Result<(), DecodeError> {
     measure(InternalRaftRequest::SCHEMA, bytes, Grammar::Entry).map(drop)

@@ -6,9 +6,11 @@ use std::error::Error;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// The others do not affect a conversion, and may be valid only together with the member's flags.
-const VARIABLES: [&str; 6] = [
+/// The others affect neither a conversion nor a trial, and may be valid only together with the member's flags.
+const VARIABLES: [&str; 8] = [
     "ETCD_CONFIG_FILE",
+    "ETCD_MAX_REQUEST_BYTES",
+    "ETCD_MAX_TXN_OPS",
     "ETCD_MEMORY_BUDGET",
     "ETCD_NAME",
     "ETCD_QUOTA_BACKEND_BYTES",
@@ -20,6 +22,8 @@ const VARIABLES: [&str; 6] = [
 pub(crate) struct MemberSettings {
     /// `None` for the default, which says nothing about the member.
     pub name: Option<String>,
+    pub max_request_bytes: usize,
+    pub max_txn_ops: usize,
     pub memory_budget: u64,
     pub quota_backend_bytes: i64,
     pub value_compression: bool,
@@ -40,6 +44,8 @@ impl MemberSettings {
         };
         Ok(MemberSettings {
             name: Some(raw.get("name").to_string()).filter(|name| name != "default"),
+            max_request_bytes: raw.get("max-request-bytes").parse()?,
+            max_txn_ops: raw.get("max-txn-ops").parse()?,
             memory_budget: ringd_config::memory_budget(raw.get("memory-budget"))?,
             quota_backend_bytes: raw.get("quota-backend-bytes").parse()?,
             value_compression: values::boolean(raw.get("value-compression"))?,

@@ -1,14 +1,18 @@
 //! Imports the first snapshot, replays the entries, and compares the result with the second snapshot.
 
 use super::difference::Difference;
+use super::etcd_faults::{EtcdFault, EtcdMember};
 use super::keys::{KeyComparer, KeyComparison};
 use super::log::{self, Gap, Position, Terms};
 use super::metadata;
+use super::refusals::{self, MemberLimits, Refusals};
 use super::requests::{Kind, RequestCounts};
 use super::segment::Segment;
 use super::snapshot::Snapshot;
 use super::spool::Spool;
 use super::store::Store;
+use crate::offline::forecast::advised_budget;
+use crate::offline::member_settings::MemberSettings;
 use crate::progress::Progress;
 use raft::eraftpb::EntryType;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
@@ -17,10 +21,14 @@ use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::legacy;
 use ringd_storage::pages::CompressionOptions;
 use ringd_storage::wal::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::time::{Duration, Instant};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
+
+/// The faults of etcd that a replay imitates, with their [`Replay::suspects`] in the replay that imitated none.
+type Imitation<'a> = BTreeMap<&'a EtcdFault, &'a BTreeSet<u64>>;
 
 pub(crate) struct Inputs<'a> {
     pub before: &'a Snapshot,
@@ -28,6 +36,8 @@ pub(crate) struct Inputs<'a> {
     pub segments: &'a [Segment],
     pub spool: &'a Spool,
     pub compression: CompressionOptions,
+    pub settings: &'a MemberSettings,
+    pub member: EtcdMember,
     /// Whether a snapshot may record its last entry as applied, and lack that entry's effect.
     pub may_have_early_index: bool,
 }
@@ -55,6 +65,33 @@ pub(crate) struct Replay {
     pub metadata: [usize; 4],
     /// The first difference of each kind.
     pub differences: Vec<Difference>,
+    /// The requests that ringd would refuse with the member's settings.
+    pub refusals: Refusals,
+    /// The further requests that it would refuse with the advised memory budget.
+    pub refusals_as_advised: Refusals,
+    /// For each fault of etcd, the entries that ringd has rejected and that the fault may have applied.
+    pub suspects: BTreeMap<EtcdFault, BTreeSet<u64>>,
+    /// The faults of etcd that explain all differences, each with the first entry that it has applied.
+    pub etcd_faults: BTreeMap<EtcdFault, u64>,
+}
+
+impl Replay {
+    /// Everything that is different, with the verdict's reason first.
+    pub(super) fn findings(&self) -> Vec<String> {
+        let mut faults = Vec::from_iter(&self.etcd_faults);
+        faults.sort_by_key(|(_, entry)| **entry);
+        let faults = faults.into_iter().map(|(fault, entry)| {
+            format!("etcd's fault, at entry {entry}: {fault}; apart from etcd's faults, ringd computed the same")
+        });
+        let differences = self.differences.iter().map(ToString::to_string);
+        let refusals = self.refusals.0.iter().map(ToString::to_string);
+        // A refusal will affect the operator's clients, whereas etcd's fault ends with the migration.
+        if self.etcd_faults.is_empty() {
+            differences.chain(refusals).collect()
+        } else {
+            refusals.chain(faults).chain(differences).collect()
+        }
+    }
 }
 
 pub(crate) struct Evaluation {
@@ -62,19 +99,19 @@ pub(crate) struct Evaluation {
     pub replay: Result<Replay, Gap>,
 }
 
-pub(crate) enum Verdict<'a> {
+pub(crate) enum Verdict {
     Equal,
-    Different(&'a Difference),
+    Different(String),
     Inconclusive(String),
 }
 
 impl Evaluation {
-    pub(super) fn verdict(&self) -> Verdict<'_> {
+    pub(super) fn verdict(&self) -> Verdict {
         let replay = match &self.replay {
             Ok(replay) => replay,
             Err(gap) => return Verdict::Inconclusive(gap.to_string()),
         };
-        if let Some(first) = replay.differences.first() {
+        if let Some(first) = replay.findings().into_iter().next() {
             Verdict::Different(first)
         } else if replay.revisions[0] == replay.revisions[1] {
             Verdict::Inconclusive("the cluster was idle: no key was written between the snapshots".to_string())
@@ -105,9 +142,12 @@ impl<'a> Inputs<'a> {
                 });
             }
         };
-        let mut replay = self.replay(store, &terms, last)?;
+        let mut replay = self.replay(store, &terms, last, &Imitation::default())?;
         if self.may_have_early_index && !replay.differences.is_empty() {
             replay = self.replay_with_early_index(&terms)?.unwrap_or(replay);
+        }
+        if !replay.differences.is_empty() {
+            replay.etcd_faults = self.find_etcd_faults(&terms, &replay)?;
         }
         Ok(Evaluation {
             costs,
@@ -121,7 +161,7 @@ impl<'a> Inputs<'a> {
         let [first, last] = recorded;
         for (first, last) in [(first, last - 1), (first - 1, last), (first - 1, last - 1)] {
             if first < last && terms.at(first + 1).is_some() {
-                let mut replay = self.replay(self.import(first)?, terms, last)?;
+                let mut replay = self.replay(self.import(first)?, terms, last, &Imitation::default())?;
                 if replay.differences.is_empty() {
                     let early = recorded
                         .into_iter()
@@ -135,6 +175,20 @@ impl<'a> Inputs<'a> {
         Ok(None)
     }
 
+    /// Looks for the fewest suspected faults with which a replay has no differences.
+    fn find_etcd_faults(&self, terms: &Terms, different: &Replay) -> Result<BTreeMap<EtcdFault, u64>> {
+        let [first, last] = different.indexes;
+        let suspects = Vec::from_iter(&different.suspects);
+        let all = (suspects.len() > 1).then_some(&suspects[..]);
+        for faults in suspects.chunks(1).chain(all) {
+            let replay = self.replay(self.import(first)?, terms, last, &faults.iter().copied().collect())?;
+            if replay.differences.is_empty() {
+                return Ok(replay.etcd_faults);
+            }
+        }
+        Ok(BTreeMap::new())
+    }
+
     fn import(&self, index: u64) -> Result<Store<'a>> {
         let term = self.before.position.term;
         Store::import(
@@ -146,7 +200,7 @@ impl<'a> Inputs<'a> {
     }
 
     /// Applies the entries up to index `last`, and compares.
-    fn replay(&self, mut store: Store<'_>, terms: &Terms, last: u64) -> Result<Replay> {
+    fn replay(&self, mut store: Store<'_>, terms: &Terms, last: u64, imitated: &Imitation<'_>) -> Result<Replay> {
         let (first, etcd) = (store.state.applied_index(), &self.after.metadata);
         let mut replay = Replay {
             indexes: [first, last],
@@ -155,10 +209,17 @@ impl<'a> Inputs<'a> {
             metadata: [etcd.leases.len(), etcd.users.len(), etcd.roles.len(), etcd.alarms.len()],
             ..Replay::default()
         };
+        let applier = Applier {
+            member: self.member,
+            limits: MemberLimits::new(self.settings, self.settings.memory_budget),
+            advised: MemberLimits::new(self.settings, advised_budget(store.state.keys().bytes() as u64)),
+            imitated,
+        };
         let mut progress = Progress::of("replaying", last - first);
         log::for_each(self.segments, terms, first + 1..=last, |entry| {
             progress.advance(1);
-            apply(&mut store, entry, &mut replay).map_err(|error| format!("WAL entry {}: {error}", entry.index).into())
+            let applied = applier.apply(&mut store, entry, &mut replay);
+            applied.map_err(|error| format!("WAL entry {}: {error}", entry.index).into())
         })?;
         drop(progress);
         store.checkpoint()?;
@@ -196,40 +257,87 @@ impl<'a> Inputs<'a> {
     }
 }
 
-fn apply(store: &mut Store<'_>, entry: &Entry, replay: &mut Replay) -> Result<()> {
-    if entry.is_delta() {
-        return Err("it is a delta entry, so this WAL is ringd's; the trial needs etcd's".into());
-    }
-    let is_normal = entry.kind == EntryType::EntryNormal as u64;
-    // Neither snapshot has the v2 store, so no comparison would show that ringd drops this write.
-    if is_normal && legacy::is_key_write(&entry.data) && replay.differences.is_empty() {
-        replay.differences.push(Difference {
-            subject: "entry",
-            name: None,
-            revision: None,
-            detail: format!("entry {} writes to the v2 store, {}", entry.index, legacy::V2_REMEDY),
-        });
-    }
-    if is_normal && !entry.data.is_empty() {
-        let mut request = InternalRaftRequest::default();
-        match decode_entry(&entry.data, &mut request) {
-            Ok(()) => {
-                let kind = Kind::of(&request);
-                #[cfg(feature = "testing")]
-                super::injected_bug::inject(&mut request);
-                replay.requests.add(kind, Some(&store.apply(entry, &request)?));
-                return Ok(());
-            }
-            Err(error) if replay.differences.is_empty() => replay.differences.push(Difference {
+struct Applier<'a> {
+    member: EtcdMember,
+    limits: MemberLimits,
+    advised: MemberLimits,
+    imitated: &'a Imitation<'a>,
+}
+
+impl Applier<'_> {
+    fn apply(&self, store: &mut Store<'_>, entry: &Entry, replay: &mut Replay) -> Result<()> {
+        if entry.is_delta() {
+            return Err("it is a delta entry, so this WAL is ringd's; the trial needs etcd's".into());
+        }
+        let is_normal = entry.kind == EntryType::EntryNormal as u64;
+        // Neither snapshot has the v2 store, so no comparison would show that ringd drops this write.
+        if is_normal && legacy::is_key_write(&entry.data) && replay.differences.is_empty() {
+            replay.differences.push(Difference {
                 subject: "entry",
                 name: None,
-                revision: Some(store.state.readable().revision + 1),
-                detail: format!("ringd cannot decode entry {}: {error}", entry.index),
-            }),
-            Err(_) => {}
+                revision: None,
+                detail: format!("entry {} writes to the v2 store, {}", entry.index, legacy::V2_REMEDY),
+            });
         }
+        if is_normal && !entry.data.is_empty() {
+            let mut request = InternalRaftRequest::default();
+            match decode_entry(&entry.data, &mut request) {
+                Ok(()) => return self.apply_request(store, entry, request, replay),
+                Err(error) if replay.differences.is_empty() => replay.differences.push(Difference {
+                    subject: "entry",
+                    name: None,
+                    revision: Some(store.state.readable().revision + 1),
+                    detail: format!("ringd cannot decode entry {}: {error}", entry.index),
+                }),
+                Err(_) => {}
+            }
+        }
+        if !is_normal && let Err(limit) = refusals::check_membership(&entry.data) {
+            replay.refusals.add(entry.index, limit);
+        }
+        store.state.skip(entry.index, entry.term);
+        (replay.requests).add(if is_normal { Kind::Other } else { Kind::Membership }, None);
+        Ok(())
     }
-    store.state.skip(entry.index, entry.term);
-    (replay.requests).add(if is_normal { Kind::Other } else { Kind::Membership }, None);
-    Ok(())
+
+    fn apply_request(
+        &self,
+        store: &mut Store<'_>,
+        entry: &Entry,
+        mut request: InternalRaftRequest,
+        replay: &mut Replay,
+    ) -> Result<()> {
+        let kind = Kind::of(&request);
+        let refused = match self.limits.check(&entry.data, &request, &store.state) {
+            Err(limit) => Some((limit, &mut replay.refusals)),
+            Ok(()) => (self.advised.check_memory(&entry.data, &request, &store.state).err())
+                .map(|limit| (limit, &mut replay.refusals_as_advised)),
+        };
+        let faults = self.member.faults(&request, &store.state);
+        for fault in faults.iter().filter(|fault| self.imitated.contains_key(fault)) {
+            fault.imitate(&mut request, &store.state);
+        }
+        #[cfg(feature = "testing")]
+        super::injected_bug::inject(&mut request);
+        let revision = store.state.readable().revision;
+        let outcome = store.apply(entry, &request)?;
+        replay.requests.add(kind, Some(&outcome));
+        if let Err(error) = &outcome.result {
+            for fault in faults.into_iter().filter(|fault| fault.skips(error)) {
+                replay.suspects.entry(fault).or_default().insert(entry.index);
+            }
+            // The client gets an error from either server, so a refusal would change nothing for it.
+            return Ok(());
+        }
+        if let Some((limit, refusals)) = refused {
+            refusals.add(entry.index, limit);
+        }
+        let has_effect = outcome.revision > revision || matches!(kind, Kind::AuthChange | Kind::LeaseRevoke);
+        for (fault, suspects) in self.imitated {
+            if has_effect && suspects.contains(&entry.index) {
+                replay.etcd_faults.entry(**fault).or_insert(entry.index);
+            }
+        }
+        Ok(())
+    }
 }

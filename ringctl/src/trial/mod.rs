@@ -14,6 +14,7 @@ pub(crate) mod capture;
 mod collector;
 mod difference;
 mod directory;
+mod etcd_faults;
 mod evaluation;
 #[cfg(feature = "testing")]
 mod injected_bug;
@@ -21,6 +22,7 @@ mod keys;
 pub(crate) mod log;
 mod member;
 mod metadata;
+mod refusals;
 mod report;
 mod requests;
 pub(crate) mod segment;
@@ -39,6 +41,7 @@ use arrivals::ArrivalRecorder;
 use capture::{CaptureTarget, Contents, Description};
 use collector::Collector;
 use directory::MemberDirectory;
+use etcd_faults::EtcdMember;
 use evaluation::{Inputs, Verdict};
 use log::{Gap, Terms};
 use member::{Member, Usage};
@@ -234,6 +237,8 @@ impl Trial {
             segments: &segments,
             spool,
             compression: compression_within(settings.memory_budget, settings.value_compression),
+            settings,
+            member: EtcdMember::new(directory.owner.node_id, &status.version),
             may_have_early_index: EARLY_INDEX_VERSIONS.contains(&status.version.as_str()),
         };
         stderr_line!("Replaying and comparing");
@@ -290,6 +295,8 @@ impl Trial {
             segments: &segments,
             spool: &spool,
             compression: compression_within(settings.memory_budget, settings.value_compression),
+            settings,
+            member: EtcdMember::new(directory.owner.node_id, &version),
             // The files do not record the patch version.
             may_have_early_index: version == "3.5",
         };

@@ -4,6 +4,7 @@ use super::difference::Difference;
 use super::directory::DryRun;
 use super::evaluation::{Evaluation, Replay, Verdict};
 use super::member::Usage;
+use super::refusals::Refusal;
 use super::requests::{Count, Kind};
 use crate::offline::forecast::advised_budget;
 use crate::table::size;
@@ -13,10 +14,11 @@ use ringd_storage::wal::Metadata;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-const UNPROVEN: [&str; 5] = [
+const UNPROVEN: [&str; 6] = [
     "the responses to writes, which the WAL does not record",
     "the clients' own reads and watches",
     "latency, throughput and CPU time under your load",
+    "refusals for overload or a lack of space",
     "failover, and changes of the membership",
     "when leases expire: the replay follows etcd's revocations",
 ];
@@ -89,12 +91,24 @@ impl Report {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.dry_run.warnings.clone();
+        let Ok(replay) = &self.evaluation.replay else {
+            return warnings;
+        };
+        for refusal in &replay.refusals_as_advised.0 {
+            warnings.push(format!("with only the advised budget, {refusal}"));
+        }
+        if replay.differences.is_empty() || !replay.etcd_faults.is_empty() {
+            return warnings;
+        }
+        for (fault, entries) in &replay.suspects {
+            warnings.extend(entries.first().map(|entry| {
+                format!("ringd rejected entry {entry}, and {fault}; but that does not explain all differences")
+            }));
+        }
         // Files do not record the patch version, so the reader must compare that.
         let may_skip_checks = ["3.5", "3.6"].iter().any(|minor| self.etcd_version.starts_with(minor));
-        if let Ok(replay) = &self.evaluation.replay
-            && let Some(denied @ 1..) = replay.requests.0.get(&Kind::Txn).map(|count| count.denied)
+        if let Some(denied @ 1..) = replay.requests.0.get(&Kind::Txn).map(|count| count.denied)
             && may_skip_checks
-            && !replay.differences.is_empty()
         {
             warnings.push(format!(
                 "ringd refused transactions for a missing permission ({denied}); etcd before 3.5.30 and 3.6.11 applies \
@@ -169,7 +183,7 @@ impl Report {
     pub(super) fn json(&self) -> Value {
         let (verdict, reason) = match self.evaluation.verdict() {
             Verdict::Equal => ("equal", None),
-            Verdict::Different(first) => ("different", Some(first.to_string())),
+            Verdict::Different(first) => ("different", Some(first)),
             Verdict::Inconclusive(reason) => ("inconclusive", Some(reason)),
         };
         let mut costs = json!({"ringd": {}, "etcd": {}});
@@ -182,10 +196,16 @@ impl Report {
         }
         let replay = self.evaluation.replay.as_ref().ok();
         let differences = replay.into_iter().flat_map(|replay| &replay.differences);
+        let refusals = replay.into_iter().flat_map(|replay| &replay.refusals.0);
+        let faults = replay.into_iter().flat_map(|replay| &replay.etcd_faults);
+        let faults =
+            faults.map(|(fault, entry)| json!({"fault": fault.name(), "entry": entry, "detail": fault.to_string()}));
         json!({
             "verdict": verdict,
             "reason": reason,
             "differences": Vec::from_iter(differences.map(difference_json)),
+            "refusals": Vec::from_iter(refusals.map(refusal_json)),
+            "etcd_faults": Vec::from_iter(faults),
             "member_id": format!("{:x}", self.owner.node_id),
             "cluster_id": format!("{:x}", self.owner.cluster_id),
             "etcd_version": self.etcd_version,
@@ -198,13 +218,7 @@ impl Report {
 }
 
 fn replay_rows(replay: &Replay) -> Vec<(&'static str, String)> {
-    let mut rows = Vec::from_iter(
-        replay
-            .differences
-            .iter()
-            .skip(1)
-            .map(|other| ("Also", other.to_string())),
-    );
+    let mut rows = Vec::from_iter(replay.findings().into_iter().skip(1).map(|other| ("Also", other)));
     let ([first, last], [from, to]) = (replay.indexes, replay.revisions);
     let (entries, changes) = (last - first, replay.leader_changes);
     let span = format!("{entries} entries after entry {first}, from revision {from} to {to}");
@@ -264,5 +278,15 @@ fn difference_json(difference: &Difference) -> Value {
         "name": difference.name.as_ref().map(|name| STANDARD.encode(name)),
         "revision": difference.revision,
         "detail": difference.detail,
+    })
+}
+
+fn refusal_json(refusal: &Refusal) -> Value {
+    json!({
+        "limit": refusal.limit.name(),
+        "entry": refusal.first_entry,
+        "count": refusal.count,
+        "raised_by": refusal.limit.raised_by(),
+        "detail": refusal.limit.to_string(),
     })
 }

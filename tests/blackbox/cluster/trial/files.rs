@@ -13,13 +13,13 @@ use support::server::Program;
 use support::users::{self, AuthTokenClient};
 
 /// A member, and the snapshots that are saved of it.
-struct Recording {
-    server: Server,
+pub(super) struct Recording {
+    pub server: Server,
     directory: TempDir,
 }
 
 impl Recording {
-    fn start(program: Program, flags: &[&str]) -> Recording {
+    pub(super) fn start(program: Program, flags: &[&str]) -> Recording {
         let server = Server::start(program, &[flags, &["--bcrypt-cost=4"]].concat());
         wait::until("the cluster version is decided", || {
             !server.http_body("/version").unwrap().contains("not_decided")
@@ -37,7 +37,7 @@ impl Recording {
     }
 
     /// `name` may be followed by flags.
-    fn save(&self, name: &str) {
+    pub(super) fn save(&self, name: &str) {
         let line = format!("snapshot save {}", self.path(name).display());
         assert_succeeds(output(&mut self.server.ringctl(&line)));
     }
@@ -61,12 +61,12 @@ impl Recording {
         command
     }
 
-    fn trial(&self) -> Command {
+    pub(super) fn trial(&self) -> Command {
         self.trial_on("before", "after", &self.wal())
     }
 
     #[track_caller]
-    fn report(&self, code: i32) -> Value {
+    pub(super) fn report(&self, code: i32) -> Value {
         report(&output(self.trial().arg("-w=json")), code)
     }
 }

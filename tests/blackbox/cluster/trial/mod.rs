@@ -1,7 +1,9 @@
 //! `ringctl trial` says equal only if ringd computed what etcd did, names the cause of any refusal, and leaves nothing.
 
+mod etcd_faults;
 mod files;
 mod live;
+mod refusals;
 mod replay;
 mod targets;
 mod workload;
