@@ -3,7 +3,7 @@
 # bench/, schema/, standby/ and recovery/. Arguments go to `go test`, such as `-run Watch`.
 # RINGD_BINARY names the server to test, which may be etcd, and RINGCTL_BINARY names ringctl; by default debug builds are
 # made. The tests in recovery/ run only if KUBERNETES_BINARIES names a directory with a control plane's programs.
-# Two of them also need ETCD_BINARIES, such as target/reference.
+# Some of them also need ETCD_BINARIES, such as target/reference.
 # RINGD_STORAGE_MEMBERS is the size of the cluster of each storage test, by default 1.
 set -euo pipefail
 for name in RINGD_BINARY RINGCTL_BINARY KUBERNETES_BINARIES ETCD_BINARIES; do

@@ -221,7 +221,9 @@ impl ReplayCommand {
         };
         let traffic = capture.description.traffic;
         let model = Model::new(traffic.unwrap_or_default(), summary.prefixes.len(), members);
+        let cpus = std::thread::available_parallelism()?.get();
         let runner = Runner {
+            cpus,
             scratch: &scratch,
             settings: &settings,
             summary: &summary,
@@ -240,7 +242,7 @@ impl ReplayCommand {
             not_measured: report::not_measured(&facts, members, is_in_memory),
             capture: facts,
             members,
-            cpus: std::thread::available_parallelism()?.get(),
+            cpus,
             memory_budget_bytes: settings.memory_budget,
             modelled: model,
             servers: series,

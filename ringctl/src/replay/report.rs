@@ -156,7 +156,7 @@ impl Report {
         lines.extend(self.calibration().map(|text| ("Check", text)));
         for (size, advice) in [
             ("today", self.advice_for_today),
-            ("twice the data", self.advice_for_twice_the_size),
+            ("twice that", self.advice_for_twice_the_size),
         ] {
             let budget = advice.memory_budget_bytes >> 20;
             let quota = advice.quota_bytes;

@@ -83,6 +83,7 @@ pub(super) struct Runner<'a> {
     pub summary: &'a Summary,
     pub model: &'a Model,
     pub expected: &'a Fingerprint,
+    pub cpus: usize,
 }
 
 impl Runner<'_> {
@@ -90,6 +91,7 @@ impl Runner<'_> {
         let label = format!("{} at {speed}×", server.kind.name());
         let starting = Activity::timed(&format!("{label}: starting"));
         let mut cluster = Cluster::start(server, self.settings, self.scratch).await?;
+        self.scratch.sync().await?;
         drop(starting);
         let outcome = match self.measure(&cluster, speed, &label).await {
             Ok(measurement) => Outcome::Measured(measurement),
@@ -156,7 +158,7 @@ impl Runner<'_> {
             memory_bytes: usage.memory_bytes,
             disk_bytes,
             modelled,
-            saturation: is_saturated.then(|| Evidence::of(&latencies, &usage.samples, syncs).saturation()),
+            saturation: is_saturated.then(|| Evidence::of(&latencies, &usage.samples, syncs, self.cpus).saturation()),
         })
     }
 

@@ -6,9 +6,9 @@ use super::writer::Latencies;
 use serde::Serialize;
 use std::time::Duration;
 
-/// A thread or a disk that is busy for this share of the time is saturated.
+/// A thread, a CPU or a disk that is busy for this share of the time is saturated.
 const BUSY_SHARE: f64 = 0.8;
-/// The CPUs are saturated if this many threads wait for one, on average.
+/// Busy CPUs are saturated if this many threads wait for one, on average.
 const WAITING_THREADS: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -47,6 +47,9 @@ pub(super) struct Syncs {
 #[derive(Default)]
 pub(super) struct Evidence {
     seconds: f64,
+    idle_seconds: f64,
+    /// Those that a quota or an affinity leaves, which can be saturated while the machine is idle.
+    usable_cpus: usize,
     members: CpuTimes,
     replay: CpuTimes,
     syncs: Syncs,
@@ -55,8 +58,9 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    pub(super) fn of(latencies: &Latencies, samples: &[Sample], syncs: Syncs) -> Evidence {
+    pub(super) fn of(latencies: &Latencies, samples: &[Sample], syncs: Syncs, usable_cpus: usize) -> Evidence {
         let mut evidence = Evidence {
+            usable_cpus,
             syncs,
             waits_mostly_for_order: latencies.time_in_order > latencies.time_in_server,
             has_slow_response: latencies.slowest_response > LATENCY_LIMIT / 2,
@@ -67,6 +71,7 @@ impl Evidence {
             let next = periods.partition_point(|slow| slow.end <= sample.period.start);
             if periods.get(next).is_some_and(|slow| slow.start < sample.period.end) {
                 evidence.seconds += (sample.period.end - sample.period.start).as_secs_f64();
+                evidence.idle_seconds += sample.idle;
                 evidence.members += sample.members;
                 evidence.replay += sample.replay;
             }
@@ -77,7 +82,10 @@ impl Evidence {
     pub(super) fn saturation(&self) -> Saturation {
         let Evidence { members, replay, .. } = self;
         let is_busy = |times: &CpuTimes| times.busiest > BUSY_SHARE * self.seconds;
-        let lacks_cpus = members.waiting + replay.waiting > WAITING_THREADS * self.seconds;
+        // Threads also wait in the burst that follows any pause, when the CPUs have been idle.
+        let are_cpus_busy = self.idle_seconds < (1.0 - BUSY_SHARE) * self.seconds
+            || members.running + replay.running > BUSY_SHARE * self.seconds * self.usable_cpus as f64;
+        let lacks_cpus = are_cpus_busy && members.waiting + replay.waiting > WAITING_THREADS * self.seconds;
         if is_busy(members) {
             Saturation::ServerThread
         } else if is_busy(replay) || lacks_cpus && replay.running > members.running {
@@ -110,6 +118,7 @@ mod tests {
         let check = |expected, change: fn(&mut Evidence)| {
             let mut evidence = Evidence {
                 seconds: 1.0,
+                usable_cpus: 2,
                 members: times(0.9, 0.3, 0.1),
                 replay: times(0.4, 0.3, 0.1),
                 ..Evidence::default()
@@ -122,6 +131,15 @@ mod tests {
         check(Saturation::Replay, |found| found.replay.busiest = 0.9);
         check(Saturation::Replay, |found| found.replay = times(1.1, 0.6, 0.8));
         check(Saturation::Cpus, |found| found.members.waiting = 2.0);
+        check(Saturation::Stall, |found| {
+            found.members.waiting = 2.0;
+            found.idle_seconds = 0.5;
+        });
+        check(Saturation::Cpus, |found| {
+            found.members.waiting = 2.0;
+            found.idle_seconds = 0.5;
+            found.usable_cpus = 1;
+        });
         check(Saturation::Disk, |found| found.syncs.busy_share = 0.9);
         check(Saturation::KeyOrder, |found| found.waits_mostly_for_order = true);
         check(Saturation::Disk, |found| {

@@ -45,6 +45,12 @@ impl Scratch {
         })
     }
 
+    /// Completes what earlier runs and restores have left the file system to do, which would stall this run's syncs.
+    pub(super) async fn sync(&self) -> io::Result<()> {
+        let directory = File::open(&self.directory)?;
+        Ok(tokio::task::spawn_blocking(move || rustix::fs::syncfs(directory)).await??)
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

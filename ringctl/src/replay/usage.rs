@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The seconds that the threads of some processes spent in one period.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +32,8 @@ pub(super) struct Sample {
     pub period: Range<Instant>,
     pub members: CpuTimes,
     pub replay: CpuTimes,
+    /// The seconds that the machine's CPUs were idle, on average.
+    pub idle: f64,
 }
 
 pub(super) struct Usage {
@@ -54,6 +56,15 @@ fn stat_field(id: u32, fields: Range<usize>) -> u64 {
 /// This includes the threads that have ended.
 fn cpu_seconds(id: u32) -> f64 {
     stat_field(id, 14..16) as f64 / rustix::param::clock_ticks_per_second() as f64
+}
+
+/// The mean of the CPUs since the machine's startup, including the waits for a disk.
+fn idle_seconds() -> f64 {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let cpus = Vec::from_iter(stat.lines().skip(1).take_while(|line| line.starts_with("cpu")));
+    let fields = cpus.iter().flat_map(|line| line.split(' ').skip(4).take(2));
+    let ticks: u64 = fields.filter_map(|field| field.parse::<u64>().ok()).sum();
+    ticks as f64 / rustix::param::clock_ticks_per_second() as f64 / cpus.len().max(1) as f64
 }
 
 fn resident_bytes(id: u32) -> u64 {
@@ -115,10 +126,13 @@ fn sample(members: &[u32], stop: &mpsc::Receiver<()>) -> Usage {
     let mut samples = Vec::new();
     let mut memory_bytes = 0;
     let mut start = Instant::now();
+    let mut previous_idle = idle_seconds();
     loop {
         let is_last = stop.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout);
         let end = Instant::now();
+        let idle = idle_seconds();
         samples.push(Sample {
+            idle: idle - std::mem::replace(&mut previous_idle, idle),
             period: std::mem::replace(&mut start, end)..end,
             members: member_clocks.advance(members),
             replay: replay_clocks.advance(&[replay]),

@@ -17,7 +17,7 @@ use std::time::Duration;
 const UNPROVEN: [&str; 6] = [
     "the responses to writes, which the WAL does not record",
     "the clients' own reads and watches",
-    "latency, throughput and CPU time under your load",
+    "latency, throughput and CPU time, which `ringctl replay` measures after --keep",
     "refusals for overload or a lack of space",
     "failover, and changes of the membership",
     "when leases expire: the replay follows etcd's revocations",

@@ -27,10 +27,11 @@ type trialReport struct {
 }
 
 // startTrial returns once the trial collects the WAL. The result ends it, and returns its report.
-func startTrial(p *controlPlane, member *cluster.Member) func() trialReport {
+func startTrial(p *controlPlane, member *cluster.Member, flags ...string) func() trialReport {
 	var output strings.Builder
 	command := ringctl.Command(p.t, member.Address,
 		"trial", "--data-dir", member.DataDirectory, "--duration=1h", "--write-out=json")
+	command.Args = append(command.Args, flags...)
 	command.Stdout = &output
 	p.start(command)
 	p.waitUntil("the trial collects the WAL", func() bool {
@@ -47,13 +48,17 @@ func startTrial(p *controlPlane, member *cluster.Member) func() trialReport {
 	}
 }
 
-// No ringd runs: three members of etcd are the store. Pods are created throughout, also during both snapshots.
-func TestControlPlaneOnEtcdPassesTheTrial(t *testing.T) {
+func etcdProgram(t *testing.T) string {
 	tools := os.Getenv("ETCD_BINARIES")
-	if tools == "" {
-		t.Skip("ETCD_BINARIES is not set; scripts/soak recovery runs this test")
+	if tools == "" || os.Getenv("KUBERNETES_BINARIES") == "" {
+		t.Skip("ETCD_BINARIES or KUBERNETES_BINARIES is not set; scripts/soak recovery runs this test")
 	}
-	t.Setenv("RINGD_BINARY", filepath.Join(tools, "reference"))
+	return filepath.Join(tools, "reference")
+}
+
+// startControlPlaneOnEtcd runs no ringd: three members of etcd are the store. Pods are created until the test ends.
+func startControlPlaneOnEtcd(t *testing.T) (*controlPlane, cluster.Cluster, *podClient) {
+	t.Setenv("RINGD_BINARY", etcdProgram(t))
 	p := newControlPlane(t)
 	members := cluster.Start(t, 3)
 	p.startAPIServer("--etcd-servers=http://"+strings.Join(members.Addresses(), ",http://"),
@@ -63,12 +68,19 @@ func TestControlPlaneOnEtcdPassesTheTrial(t *testing.T) {
 	p.startControllers()
 	client, _ := startPodClient(p)
 	client.awaitProgress()
+	return p, members, client
+}
 
-	leader := members.Leader(t)
-	observed := members[0]
-	if observed == leader {
-		observed = members[1]
+func followerOf(t *testing.T, members cluster.Cluster) *cluster.Member {
+	if members[0] == members.Leader(t) {
+		return members[1]
 	}
+	return members[0]
+}
+
+func TestControlPlaneOnEtcdPassesTheTrial(t *testing.T) {
+	p, members, client := startControlPlaneOnEtcd(t)
+	leader, observed := members.Leader(t), followerOf(t, members)
 	finish := startTrial(p, observed)
 	p.deploy("shop")
 	p.waitUntil("the volume is bound", func() bool { return p.isBound("shop") })
