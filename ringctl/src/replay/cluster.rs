@@ -160,6 +160,10 @@ impl<'a> Cluster<'a> {
                 format!("--etcd-version={}", server.version),
             ];
             Process::run(&ringctl, &arguments, self.log(member)).await?;
+            // The export keeps ringd's files, which would count as etcd's disk space.
+            for folder in ["member/snap", "member/wal"] {
+                fs::remove_dir_all(self.data(member).join(folder).join("saved-1-ringd"))?;
+            }
         }
         Ok(())
     }

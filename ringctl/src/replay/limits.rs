@@ -7,7 +7,7 @@ pub(super) const LATENCY_LIMIT: Duration = Duration::from_millis(100);
 /// A write is not sent before those that are this many places ahead have completed. It stays below the 5 000 unapplied
 /// entries at which etcd refuses writes.
 pub(super) const WINDOW_WRITES: usize = 2048;
-pub(super) const WINDOW_BYTES: usize = 48 << 20;
+pub(super) const WINDOW_BYTES: usize = 32 << 20;
 /// The speeds up to this one are always tried.
 pub(super) const SPEED_ALWAYS_TRIED: u32 = 5;
 /// In a shorter run, a server that is too slow could not fall behind by the latency limit.
@@ -22,5 +22,6 @@ pub(super) const RESOURCES_MAX: usize = 2000;
 pub(super) const WATCHES_MAX: usize = 100_000;
 /// The modelled reads in flight on a member.
 pub(super) const READS_IN_FLIGHT_MAX: usize = 256;
+pub(super) const READ_BYTES_MAX: usize = 16 << 20;
 /// The default of `--max-request-bytes`, which is raised for a capture with larger requests.
 pub(super) const REQUEST_BYTES_MIN: usize = 3 << 19;

@@ -270,7 +270,7 @@ fn needed_bytes(capture: &Capture, segments: &[Segment], members: u64) -> Result
         .len();
     let writes: u64 = segments.iter().map(|segment| segment.length).sum();
     // A member's database exists twice during its export. The writes go to the WAL and, with padding, to the database.
-    let member = 2 * database + 3 * writes + 3 * WAL_SEGMENT_BYTES;
+    let member = 2 * database + 3 * writes + 4 * WAL_SEGMENT_BYTES;
     Ok(database + writes + members * member)
 }
 

@@ -3,7 +3,8 @@
 //! Every scratch member gets what the captured member got. This has a thread of its own, so that decoding events does
 //! not delay the writes.
 
-use super::limits::{LEASE_TTL_S, READS_IN_FLIGHT_MAX, WATCHES_MAX};
+use super::limits::{LEASE_TTL_S, READ_BYTES_MAX, READS_IN_FLIGHT_MAX, WATCHES_MAX};
+use super::script::Summary;
 use crate::trial::traffic::Traffic;
 use futures_util::future::try_join_all;
 use ringd_client::proto::watch_request::RequestUnion;
@@ -86,6 +87,7 @@ pub(super) struct Readers {
 struct Load {
     model: Model,
     prefixes: Vec<Vec<u8>>,
+    reads_in_flight: usize,
     speed: f64,
     recent_key: watch::Receiver<Bytes>,
     counters: Arc<Counters>,
@@ -96,14 +98,15 @@ impl Readers {
     pub(super) async fn start(
         members: Vec<ClientBuilder>,
         model: &Model,
-        prefixes: &[Vec<u8>],
+        summary: &Summary,
         speed: u32,
         recent_key: watch::Receiver<Bytes>,
     ) -> Result<Readers, String> {
         let counters = Arc::new(Counters::default());
         let load = Load {
             model: model.clone(),
-            prefixes: prefixes.to_vec(),
+            prefixes: summary.prefixes.clone(),
+            reads_in_flight: (READ_BYTES_MAX / summary.largest_bytes.max(1)).clamp(1, READS_IN_FLIGHT_MAX),
             speed: speed.into(),
             recent_key,
             counters: counters.clone(),
@@ -161,6 +164,8 @@ impl Load {
         let mut requests = prefixes.iter().map(|prefix| {
             let create = WatchCreateRequest {
                 prev_kv: true,
+                // Otherwise a watch that lags gets a thousand values in one response.
+                fragment: true,
                 ..WatchCreateRequest::prefix(prefix)
             };
             WatchRequest {
@@ -210,7 +215,7 @@ impl Load {
         let mut ticks = Ticks::new(self.model.reads_per_second * self.speed);
         let recent_key = self.recent_key.clone();
         let counters = self.counters.clone();
-        let places = Arc::new(Semaphore::new(READS_IN_FLIGHT_MAX));
+        let places = Arc::new(Semaphore::new(self.reads_in_flight));
         tokio::spawn(async move {
             while let Ok(place) = places.clone().acquire_owned().await {
                 ticks.next().await;

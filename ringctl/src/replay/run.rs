@@ -115,7 +115,7 @@ impl Runner<'_> {
         let earlier = scrape().await;
         let script = ScriptReader::open(&self.scratch.path(SCRIPT))?;
         let (recent_key, read_key) = watch::channel(Bytes::from_static(b"health"));
-        let readers = Readers::start(options, self.model, &self.summary.prefixes, speed, read_key).await?;
+        let readers = Readers::start(options, self.model, self.summary, speed, read_key).await?;
 
         let progress = Activity::fraction(label);
         let writer = Writer {

@@ -148,6 +148,8 @@ fn random_writes_replay_to_equal_data(program: Program, members: usize) {
         for field in ["p50_seconds", "cpu_percent", "memory_bytes", "disk_bytes"] {
             assert!(measured[field].as_f64() > Some(0.0), "{field}: {report}");
         }
+        // Two segments are preallocated, and nothing is left of the restore.
+        assert!(measured["disk_bytes"].as_u64() < Some(170_000_000), "{report}");
         assert!(measured["modelled"]["events"].as_u64() > Some(0), "{report}");
     }
     let page = fs::read_to_string(place.path("replay.html")).unwrap();
