@@ -27,7 +27,7 @@ from .large_cluster import is_sustained, node_count, p99_us
 from .machine import WORK, Failure, memory_bytes, say
 from .object_runs import PODS
 from .options import Option
-from .repeatable import with_steal
+from .repeatable import STEAL_MAX, stolen_seconds_by_cpu, with_steal
 from .runner import Runner, Settings
 from .server import RESTART_SECONDS, settle
 
@@ -93,6 +93,29 @@ def beside(work: Callable[[threading.Event], None]) -> Iterator[None]:
     thread.join()
 
 
+def with_steal_by_second(measure: Callable[[], Json]) -> Json:
+    """Adds each second's steal time, of the CPU that lost most. A mean hides the bursts that decide a p99."""
+    shares: list[float] = []
+
+    def record(is_over: threading.Event) -> None:
+        before, began = stolen_seconds_by_cpu(), time.monotonic()
+        while not is_over.wait(1):
+            after, ended = stolen_seconds_by_cpu(), time.monotonic()
+            stolen = max(later - earlier for earlier, later in zip(before, after, strict=True))
+            shares.append(round(stolen / (ended - began), 3))
+            before, began = after, ended
+
+    with beside(record):
+        run = with_steal(measure)
+    return run | {"steal_by_second": shares}
+
+
+def steal_text(run: Json) -> str:
+    shares = run["steal_by_second"]
+    disturbed = sum(share > STEAL_MAX for share in shares)
+    return f"steal {run['steal']:.1%}, above {STEAL_MAX:.0%} in {disturbed} s, at most {max(shares, default=0):.0%}"
+
+
 def failed_calls(run: Json) -> int:
     return int(run["failed"] + run["watches_cancelled"] + run.get("relist", {}).get("lists_failed", 0))
 
@@ -111,7 +134,7 @@ def judge_steady(run: Json) -> tuple[bool, str]:
     rates = f"{digits(run['heartbeats']['rate'])} heartbeats/s and {digits(run['pods']['rate'])} pod writes/s"
     text = f"{rates} for {int(run['seconds'])} s, {run['compactions']} compactions; {calls_text(run)}"
     rss, disk, loader = (digits((run[field] or 0) / 2**20) for field in ("rss_bytes", "data_bytes", "client_rss_bytes"))
-    text += f"; all members: {rss} MiB RSS, {disk} MiB of disk; load generator {loader} MiB; steal {run['steal']:.1%}"
+    text += f"; all members: {rss} MiB RSS, {disk} MiB of disk; load generator {loader} MiB; {steal_text(run)}"
     return is_sustained(run) and run["compactions"] > 0, text
 
 
@@ -170,7 +193,8 @@ class Scenario:
         seconds = max(1, 60 * self.arguments.minutes)
         # The first compaction is due after one interval, and removes an interval's history after two.
         interval = min(COMPACT_SECONDS, seconds / 3)
-        return with_steal(lambda: self.load(seconds, "--compact-interval", interval, "--event-ttl", interval))
+        flags = ("--compact-interval", interval, "--event-ttl", interval)
+        return with_steal_by_second(lambda: self.load(seconds, *flags))
 
     def relist(self) -> Json:
         # On two cores, three such lists may outlast Kubernetes' interval, and a compaction would then fail them.

@@ -12,6 +12,7 @@ GOOD = {
     **dict.fromkeys(("heartbeats", "event_delay", "pods"), LATENCY),
     **dict.fromkeys(("failed", "refused", "watches_cancelled", "steal", "rss_bytes", "data_bytes"), 0),
     **{"client_rss_bytes": 0, "aborted": None, "seconds": 600, "compactions": 4, "transfer_seconds": 0.1},
+    "steal_by_second": [0, 0.5, 0.01],
     "relist": {"seconds": 9, "keys": 9, "lists_failed": 0},
 }
 
@@ -32,6 +33,9 @@ class LargestCluster(InDirectory):
         ):
             good = restart if part == "restart" else GOOD
             self.assertEqual([largest.JUDGES[part](run)[0] for run in (good, good | symptom)], [True, False], symptom)
+
+    def test_steady_load_names_its_disturbed_seconds(self) -> None:
+        self.assertIn("above 2% in 1 s, at most 50%", largest.judge_steady(GOOD)[1])
 
     def test_load_without_a_change_of_leader_fails(self) -> None:
         run = {key: value for key, value in GOOD.items() if key != "transfer_seconds"}

@@ -7,6 +7,7 @@ mod concurrency;
 mod faults;
 mod interruptions;
 mod keys;
+mod manual;
 mod relay;
 mod stm;
 mod tls;
