@@ -140,8 +140,8 @@ impl ReplayCommand {
             && let Some((name, id)) = process::find_live_member()
         {
             return Err(Failure::error(format!(
-                "a member runs on this machine ({name}, process {id}), and the replay would take its CPUs and disk; copy \
-                 the capture to another machine, or pass --beside-member"
+                "a member runs on this machine ({name}, process {id}), and the replay would take its CPUs and disk; \
+                 copy the capture to another machine, or pass --beside-member"
             )));
         }
         let listen = |kind| signal(kind).map_err(|error| failed(error.into()));

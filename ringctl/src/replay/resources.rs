@@ -56,8 +56,8 @@ mod tests {
 
     #[test]
     fn each_key_has_one_prefix() {
-        let keys = "/registry/pods/a/b /registry/pods/c/d /registry/health /registry/x.io/ys/a /kubernetes.io/secrets/a/b \
-                    compact_rev_key service/a/leader key1 k/x /flat";
+        let keys = "/registry/pods/a/b /registry/pods/c/d /registry/health /registry/x.io/ys/a \
+                    /kubernetes.io/secrets/a/b compact_rev_key service/a/leader key1 k/x /flat";
         let found = prefixes(keys.split_whitespace().map(str::to_string));
         let expected = "/f /kubernetes.io/secrets/ /registry/h /registry/pods/ /registry/x.io/ys/ c k service/";
         assert_eq!(found.join(" "), expected);

@@ -106,6 +106,7 @@ fn signal(name: &str, process: impl std::fmt::Display) {
     ));
 }
 
+/// `RINGD_REPLAY_SEED` selects other writes.
 fn random_writes_replay_to_equal_data(program: Program, members: usize) {
     let server = Server::start(program, &["--bcrypt-cost=4"]);
     let seed = support::number_from_environment("RINGD_REPLAY_SEED", 1);
