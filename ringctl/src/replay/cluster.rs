@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use ringd_client::proto::{RangeRequest, StatusRequest};
 use ringd_client::{Client, ClientBuilder};
 use serde::Serialize;
+use std::cell::RefCell;
 use std::error::Error;
 use std::fs;
 use std::net::TcpListener;
@@ -61,7 +62,7 @@ pub(super) struct Settings {
 
 /// Dropping it stops the members, and then removes their data.
 pub(super) struct Cluster<'a> {
-    processes: Vec<Process>,
+    processes: RefCell<Vec<Process>>,
     pub endpoints: Vec<String>,
     directory: TempDir,
     scratch: &'a Scratch,
@@ -77,8 +78,8 @@ impl<'a> Cluster<'a> {
             endpoints.push(format!("https://{}", listener.local_addr()?));
         }
         let peers = endpoints.split_off(settings.members);
-        let mut cluster = Cluster {
-            processes: Vec::new(),
+        let cluster = Cluster {
+            processes: RefCell::default(),
             endpoints,
             directory: tempfile::tempdir_in(scratch.path(""))?,
             scratch,
@@ -95,7 +96,7 @@ impl<'a> Cluster<'a> {
                 flags.push(format!("--memory-budget={}", settings.memory_budget));
             }
             let process = Process::start(&server.program, &flags, cluster.log(member))?;
-            cluster.processes.push(process);
+            cluster.processes.borrow_mut().push(process);
         }
         cluster.await_startup().await?;
         Ok(cluster)
@@ -134,6 +135,10 @@ impl<'a> Cluster<'a> {
             // No request has more operations than bytes.
             format!("--max-txn-ops={}", settings.request_bytes),
         ];
+        if settings.members > 1 {
+            // Members that share saturated CPUs would hold an election, which fails writes and so voids the run.
+            flags.push("--election-timeout=5000".to_string());
+        }
         for side in ["", "peer-"] {
             flags.extend([
                 format!("--{side}client-cert-auth"),
@@ -168,7 +173,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    async fn await_startup(&mut self) -> Result<()> {
+    async fn await_startup(&self) -> Result<()> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         for member in 0..self.endpoints.len() {
             loop {
@@ -187,12 +192,19 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    pub(super) fn check_running(&mut self) -> std::result::Result<(), String> {
-        self.processes.iter_mut().try_for_each(Process::check_running)
+    pub(super) fn check_running(&self) -> std::result::Result<(), String> {
+        (self.processes.borrow_mut().iter_mut()).try_for_each(Process::check_running)
+    }
+
+    /// Completes once a member has ended, for which a client would wait until its timeout.
+    pub(super) async fn ended(&self) {
+        while self.check_running().is_ok() {
+            tokio::time::sleep(PROBE_TIMEOUT).await;
+        }
     }
 
     pub(super) fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Process::id).collect()
+        self.processes.borrow().iter().map(Process::id).collect()
     }
 
     /// The options of a client of one member.

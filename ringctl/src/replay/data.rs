@@ -12,11 +12,11 @@ use ringd_state_machine::state::backend::{Row, names};
 use std::error::Error;
 use std::fs::File;
 
-/// Copies the first snapshot without its members, alarms and users, and with leases that do not expire. So a scratch
-/// member never learns the address of a real one, and needs none of the passwords.
+/// Copies the first snapshot without its members, cluster version, alarms and users, and with leases that do not
+/// expire. So a scratch member never learns the address of a real one, can be an older etcd, and needs no password.
 pub(super) fn write_start(before: &DataFile, mut file: File) -> Result<(), Box<dyn Error>> {
     snapshot_file::write(&mut file, |bucket, visit| match bucket {
-        names::KEY | names::META | names::CLUSTER => before.for_each_pair(bucket, visit),
+        names::KEY | names::META => before.for_each_pair(bucket, visit),
         names::LEASE => before.for_each_pair(bucket, &mut |key, value| {
             let Some(Row::Lease(mut lease)) = Row::decode(bucket, key, value)? else {
                 return Ok(());

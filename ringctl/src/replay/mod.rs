@@ -11,6 +11,7 @@
 mod advice;
 mod cluster;
 mod data;
+mod interruption;
 mod limits;
 mod order;
 mod page;
@@ -56,7 +57,6 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// The space that a replay leaves free, because the disk may be a member's.
 const RESERVE_BYTES: u64 = 1 << 30;
@@ -144,16 +144,11 @@ impl ReplayCommand {
                  copy the capture to another machine, or pass --beside-member"
             )));
         }
-        let listen = |kind| signal(kind).map_err(|error| failed(error.into()));
-        let mut interrupt = listen(SignalKind::interrupt())?;
-        let mut terminate = listen(SignalKind::terminate())?;
-        let mut hangup = listen(SignalKind::hangup())?;
+        let interruption = interruption::listen().map_err(|error| failed(error.into()))?;
         // Dropping the replay stops its members and removes their files.
         let report = tokio::select! {
             biased;
-            _ = interrupt.recv() => None,
-            _ = terminate.recv() => None,
-            _ = hangup.recv() => None,
+            () = interruption => None,
             report = self.replay(&capture) => Some(report.map_err(failed)?),
         };
         let interrupted = || Failure::new(exit::INTERRUPTED, "interrupted; the scratch members are removed");

@@ -4,7 +4,7 @@
 
 use super::advice::Advice;
 use super::cluster::Kind;
-use super::limits::LATENCY_LIMIT;
+use super::limits::{LATENCY_LIMIT, RUN_TIME_MIN};
 use super::readers::Model;
 use super::run::{Outcome, Run};
 use super::script::Summary;
@@ -75,8 +75,14 @@ pub(super) fn row(server: Kind, run: &Run) -> Vec<String> {
 }
 
 impl Series {
-    fn conclusion(&self) -> String {
+    /// The captured writes took `captured_seconds`.
+    fn conclusion(&self, captured_seconds: f64) -> String {
         let mut text = match self.highest_sustained_speed {
+            Some(speed) if captured_seconds / f64::from(speed) < RUN_TIME_MIN.as_secs_f64() => format!(
+                "{} {} kept the limit at {speed}×, but that run was too short to show that it sustains this speed.",
+                self.server.name(),
+                self.version
+            ),
             Some(speed) => format!("{} {} sustained {speed}×.", self.server.name(), self.version),
             None => format!("{} {} sustained no speed.", self.server.name(), self.version),
         };
@@ -147,7 +153,11 @@ impl Report {
     }
 
     pub(super) fn conclusions(&self) -> Vec<(&'static str, String)> {
-        let mut lines = Vec::from_iter(self.servers.iter().map(|series| ("Result", series.conclusion())));
+        let mut lines = Vec::from_iter(
+            self.servers
+                .iter()
+                .map(|series| ("Result", series.conclusion(self.capture.script.seconds))),
+        );
         let limit = seconds(LATENCY_LIMIT.as_secs_f64());
         lines.push((
             "Result",

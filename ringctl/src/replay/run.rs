@@ -90,10 +90,14 @@ impl Runner<'_> {
     pub(super) async fn run(&self, server: &Server, speed: u32) -> Result<Run> {
         let label = format!("{} at {speed}×", server.kind.name());
         let starting = Activity::timed(&format!("{label}: starting"));
-        let mut cluster = Cluster::start(server, self.settings, self.scratch).await?;
+        let cluster = Cluster::start(server, self.settings, self.scratch).await?;
         self.scratch.sync().await?;
         drop(starting);
-        let outcome = match self.measure(&cluster, speed, &label).await {
+        let measured = tokio::select! {
+            measured = self.measure(&cluster, speed, &label) => measured,
+            () = cluster.ended() => Err("a scratch member has ended".into()),
+        };
+        let outcome = match measured {
             Ok(measurement) => Outcome::Measured(measurement),
             Err(error) => {
                 // A member's log can name keys, so it goes to the terminal and not into the report.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// A thread, a CPU or a disk that is busy for this share of the time is saturated.
 const BUSY_SHARE: f64 = 0.8;
+/// A costly write passes from thread to thread, and the samples at its two ends are partly idle.
+const COMPUTING_SHARE: f64 = 0.6;
 /// Busy CPUs are saturated if this many threads wait for one, on average.
 const WAITING_THREADS: f64 = 0.5;
 
@@ -17,6 +19,7 @@ pub(super) enum Saturation {
     Replay,
     ServerThread,
     Cpus,
+    CostlyWrite,
     Disk,
     KeyOrder,
     Stall,
@@ -28,6 +31,7 @@ impl Saturation {
             Saturation::Replay => "the replay itself ran out of CPU time, so the server may sustain more",
             Saturation::ServerThread => "one thread of the server was fully busy",
             Saturation::Cpus => "the CPUs were saturated, which the members share with the replay and other programs",
+            Saturation::CostlyWrite => "single writes took long to compute or to return",
             Saturation::Disk => "the disk's syncs were too slow",
             Saturation::KeyOrder => "writes of the same keys waited for each other, as the replay keeps their order",
             Saturation::Stall => "the server paused, although neither a CPU nor the WAL's disk was saturated",
@@ -63,7 +67,7 @@ impl Evidence {
             usable_cpus,
             syncs,
             waits_mostly_for_order: latencies.time_in_order > latencies.time_in_server,
-            has_slow_response: latencies.slowest_response > LATENCY_LIMIT / 2,
+            has_slow_response: latencies.slowest_response > LATENCY_LIMIT,
             ..Evidence::default()
         };
         let periods = &latencies.slow_periods;
@@ -88,10 +92,12 @@ impl Evidence {
         let lacks_cpus = are_cpus_busy && members.waiting + replay.waiting > WAITING_THREADS * self.seconds;
         if is_busy(members) {
             Saturation::ServerThread
-        } else if is_busy(replay) || lacks_cpus && replay.running > members.running {
+        } else if is_busy(replay) || lacks_cpus && replay.running > members.running.max(self.seconds / 2.0) {
             Saturation::Replay
         } else if lacks_cpus {
             Saturation::Cpus
+        } else if self.has_slow_response && members.running + replay.running > COMPUTING_SHARE * self.seconds {
+            Saturation::CostlyWrite
         } else if self.waits_mostly_for_order && !self.has_slow_response {
             Saturation::KeyOrder
         } else if self.syncs.busy_share > BUSY_SHARE || self.syncs.slowest > LATENCY_LIMIT / 2 {
@@ -141,10 +147,16 @@ mod tests {
             found.usable_cpus = 1;
         });
         check(Saturation::Disk, |found| found.syncs.busy_share = 0.9);
+        check(Saturation::CostlyWrite, |found| found.has_slow_response = true);
+        check(Saturation::Cpus, |found| {
+            found.members = times(0.1, 0.1, 0.4);
+            found.replay = times(0.2, 0.1, 0.4);
+        });
         check(Saturation::KeyOrder, |found| found.waits_mostly_for_order = true);
         check(Saturation::Disk, |found| {
             found.waits_mostly_for_order = true;
             found.has_slow_response = true;
+            found.members.running = 0.1;
             found.syncs.slowest = Duration::from_millis(128);
         });
     }

@@ -61,6 +61,7 @@ use traffic::Traffic;
 const DIFFERENT: u8 = 8;
 pub(crate) const INCONCLUSIVE: u8 = 9;
 
+const NO_TRAFFIC: &str = "the capture will lack its reads and watches";
 const DEFAULT_DURATION: Duration = Duration::from_secs(600);
 /// A follower may apply an entry before it has written it. So the WAL is read again this often, after this pause, while
 /// it ends before the second snapshot.
@@ -190,10 +191,7 @@ impl Trial {
         let mut early_end = signal(SignalKind::user_defined1())?;
         let scrape = member.scrape().await;
         if scrape.is_none() && target.is_some() {
-            stderr_line!(
-                "Warning: found no metrics of the member, so the capture will lack its reads and watches; name their \
-                 URL with --metrics-urls"
-            );
+            stderr_line!("Warning: found no metrics of the member; {NO_TRAFFIC}. Name their URL with --metrics-urls");
         }
         let usage = member.usage(scrape.as_ref()).await?;
         let quota = effective_quota(usage.quota.unwrap_or(settings.quota_backend_bytes));
@@ -217,6 +215,9 @@ impl Trial {
             drop(activity);
             let scrapes = earlier.zip(member.scrape().await);
             traffic = scrapes.and_then(|(earlier, later)| Traffic::between(&earlier, &later));
+            if traffic.is_none() && scrape.is_some() && target.is_some() {
+                stderr_line!("Warning: the member has restarted, or its metrics have failed; {NO_TRAFFIC}");
+            }
             stderr_line!("Saving the second snapshot");
             // The first login may have expired.
             let (client, _) = member.connect().await?;

@@ -72,19 +72,22 @@ impl Workplace {
         processes.collect()
     }
 
-    /// Makes the capture last a thousand times as long, and starts its replay.
-    fn start_long_replay(&self) -> (KillOnDrop, String) {
+    /// Delays the last write by an hour, and starts a replay.
+    fn start_long_replay(&self, mut command: Command) -> (KillOnDrop, String) {
         let times = fs::read_to_string(self.path("capture/times")).unwrap();
-        let stretch = |line: &str| {
-            let [index, from, to] = line.split(' ').collect::<Vec<_>>().try_into().unwrap();
-            format!("{index} {from}000 {to}000\n")
-        };
+        let (earlier, last) = times.trim_end().rsplit_once('\n').unwrap();
+        let index = last.split(' ').next().unwrap();
         fs::write(
             self.path("capture/times"),
-            times.lines().map(stretch).collect::<String>(),
+            format!("{earlier}\n{index} 3600000000 3600000000\n"),
         )
         .unwrap();
-        let process = KillOnDrop(self.replay("").stderr(Stdio::null()).spawn().unwrap());
+        let process = KillOnDrop(
+            command
+                .stderr(File::create(self.path("error")).unwrap())
+                .spawn()
+                .unwrap(),
+        );
         let (_, line) = wait::until("a scratch member runs", || self.members().pop());
         let url = line
             .split('\0')
@@ -212,8 +215,13 @@ fn capture_is_private_and_its_writes_keep_their_pace() {
 fn stored_capture_replays_and_is_void_with_another_second_snapshot() {
     let place = Workplace::sample();
     fs::write(place.path("replay.json"), "mine").unwrap();
-    let report = replay_report(&mut place.replay(AT_ONCE), 0);
+    // This etcd is older than the captured one.
+    let mut command = place.replay(AT_ONCE);
+    let report = replay_report(command.arg("--etcd").arg(Program::Etcd351.path()), 0);
     assert_eq!(report["capture"]["writes"], 43);
+    assert_eq!(report["servers"][1]["version"], "3.5.1");
+    let page = fs::read_to_string(place.path("replay.html")).unwrap();
+    assert!(!page.contains("sustained 100000"), "{page}");
     assert_eq!(fs::read_to_string(place.path("replay.json.kept-1")).unwrap(), "mine");
 
     let mut bytes = fs::read(place.path("capture/after.db")).unwrap();
@@ -245,8 +253,8 @@ fn paused_member_ends_the_speeds_because_latency_counts_from_the_due_time() {
             .unwrap(),
     );
     let (member, _) = wait::until("a scratch member runs", || place.members().pop());
-    // The member is stopped for all but a moment of each period, for as long as it lives.
-    let pauses = format!("while kill -STOP {member} 2>&-; do sleep 0.3; kill -CONT {member}; sleep 0.05; done");
+    // The member is stopped for most of each period, for as long as it lives.
+    let pauses = format!("while kill -STOP {member} 2>&-; do sleep 0.3; kill -CONT {member}; sleep 0.15; done");
     let _pauser = KillOnDrop(Command::new("sh").args(["-c", &pauses]).spawn().unwrap());
     assert!(replay.0.wait().unwrap().success());
     let report: Value = serde_json::from_slice(&fs::read(place.path("out")).unwrap()).unwrap();
@@ -258,7 +266,7 @@ fn paused_member_ends_the_speeds_because_latency_counts_from_the_due_time() {
 #[test]
 fn scratch_member_admits_no_other_client_and_an_interruption_removes_it() {
     let place = Workplace::sample();
-    let (mut replay, url) = place.start_long_replay();
+    let (mut replay, url) = place.start_long_replay(place.replay(""));
     let scratch = place.scratch_directories().pop().unwrap();
     assert_eq!(fs::metadata(&scratch).unwrap().permissions().mode() & 0o777, 0o700);
     let get = |flags: &[&str]| {
@@ -284,7 +292,7 @@ fn scratch_member_admits_no_other_client_and_an_interruption_removes_it() {
 #[test]
 fn members_end_with_a_killed_replay_and_only_then_the_next_one_removes_their_files() {
     let place = Workplace::sample();
-    let (mut replay, _) = place.start_long_replay();
+    let (mut replay, _) = place.start_long_replay(place.replay(""));
     replay_report(&mut place.replay(AT_ONCE), 0);
     assert_eq!(place.scratch_directories().len(), 1);
     replay.0.kill().unwrap();
@@ -292,6 +300,36 @@ fn members_end_with_a_killed_replay_and_only_then_the_next_one_removes_their_fil
     wait::until("the member ends", || place.members().is_empty());
     replay_report(&mut place.replay(AT_ONCE), 0);
     assert!(place.scratch_directories().is_empty());
+}
+
+#[test]
+fn replay_under_nohup_outlasts_a_hangup_and_is_void_once_its_member_ends() {
+    let place = Workplace::sample();
+    let plain = place.replay("");
+    let mut command = Command::new("nohup");
+    command.arg(plain.get_program()).args(plain.get_args());
+    command.current_dir(place.0.path()).stdout(Stdio::null());
+    let (mut replay, url) = place.start_long_replay(command);
+    signal("HUP", replay.0.id());
+    let scratch = place.scratch_directories().pop().unwrap();
+    let mut get = ringctl(&[
+        "get",
+        "/sample/keys/5",
+        "--cacert=ca.crt",
+        "--cert=member.crt",
+        "--key=member.key",
+    ]);
+    get.args(["--endpoints", &url]).current_dir(scratch);
+    wait::until("only the last write is left", || {
+        output(&mut get).out.contains("value-40")
+    });
+    signal("KILL", &place.members()[0].0);
+    assert_eq!(replay.0.wait().unwrap().code(), Some(INCONCLUSIVE));
+    assert!(
+        fs::read_to_string(place.path("error"))
+            .unwrap()
+            .contains("a scratch member has ended")
+    );
 }
 
 #[test]
