@@ -141,8 +141,8 @@ impl Report {
             self.memory_budget_bytes >> 20,
         );
         let modelled = format!(
-            "At 1×, each member gets {} reads and {} renewals of leases a second. Watches: {} on each of {}, and {} \
-             idle ones on each member.",
+            "At 1×, each member gets {} reads and {} renewals of leases a second. Watches: {} on each of {}, plus {} \
+             idle on each member.",
             rate(model.reads_per_second),
             rate(model.renewals_per_second),
             model.watches_per_resource,
