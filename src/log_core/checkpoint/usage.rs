@@ -2,6 +2,7 @@
 
 use super::CheckpointScheduler;
 use super::phase::Phase;
+use crate::limits::CHECKPOINT_QUOTA_MARGIN;
 use crate::limits::pages::{PADDING_FACTOR, RESERVE_TOMBSTONES_BYTES_MAX};
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
@@ -16,6 +17,18 @@ impl CheckpointScheduler {
     /// The size of the page file plus the bytes waiting to be stored in it.
     pub(crate) fn size(&self) -> u64 {
         self.store.size() + self.unstored().growth
+    }
+
+    /// What the writes since the last cut add to the size, if a checkpoint is running, or is due in order to free
+    /// quota. Otherwise it is 0.
+    pub(crate) fn growth_beside_checkpoint(&self, state: &State) -> u64 {
+        let quota = self.bounds.quota_bytes;
+        let is_due = || self.size() >= quota - quota / CHECKPOINT_QUOTA_MARGIN && self.is_reclaiming_space(state);
+        if !self.is_failing() && (self.is_active() || is_due()) {
+            self.backlog.dirty.growth
+        } else {
+            0
+        }
     }
 
     /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less, and what

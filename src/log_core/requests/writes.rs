@@ -133,10 +133,10 @@ impl Requests {
         self.proposals.bytes().max(self.writes.in_flight_stored_bytes())
     }
 
-    /// Whether writes must wait until more of the page file is preallocated. A member that bypasses its stalled disk
-    /// cannot preallocate, so its writes do not wait.
+    /// Whether writes must wait until more of the page file is preallocated, or a checkpoint near the quota has ended.
+    /// A member that bypasses its stalled disk can do neither, so its writes do not wait.
     fn awaits_headroom(&self, cx: &LogContext, health: &Health, storage: &Storage) -> bool {
-        storage.checkpoints().lacks_headroom(self.pending_bytes())
+        (storage.checkpoints().lacks_headroom(self.pending_bytes()) || storage.awaits_checkpoint(cx))
             && health.may(cx, Operation::Checkpoint)
             && !cx.replica.node_ref().is_disk_stalled()
     }

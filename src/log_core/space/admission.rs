@@ -118,6 +118,14 @@ impl StorageSpaceTracker {
         bytes > 0 && self.lack(bytes, false, facts.state, facts.checkpoints).is_some()
     }
 
+    /// Whether the writes since the last cut have taken half of the quota that was left. Further writes then wait for
+    /// the checkpoint that is running or due: it may free so much that an alarm would stop the cluster in vain.
+    pub(crate) fn awaits_checkpoint(&self, facts: SpaceFacts<'_>) -> bool {
+        let lacks = |bytes| self.lack(bytes, false, facts.state, facts.checkpoints).is_some();
+        let bytes = facts.checkpoints.growth_beside_checkpoint(facts.state) as usize;
+        bytes > 0 && lacks(bytes) && !lacks(0)
+    }
+
     /// A full standby cluster accepts only the batches that free space.
     fn admit_in_standby(&self, payload: &Bytes, wal: &wal::Writer, state: &State) -> WriteSpaceVerdict {
         let is_full = self.is_quorum_full(wal)

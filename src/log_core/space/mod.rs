@@ -37,8 +37,9 @@
 //! [`StorageSpaceTracker`] takes facts and returns verdicts and requests. `log_core::storage` calls it at four points:
 //!
 //! 1. **Before a proposal**, `admit_write` compares the bytes that the write will store (`state::cost`) with every
-//!    limit, and returns a [`WriteSpaceVerdict`]. Writes wait while those in flight may reach the quota. A member does
-//!    not see what the others have in flight, so together they can exceed a limit.
+//!    limit, and returns a [`WriteSpaceVerdict`]. Writes wait while those in flight may reach the quota, and for a
+//!    checkpoint once they have taken half of what the last one left. A member does not see what the others have in
+//!    flight, so together they can exceed a limit.
 //! 2. **After an entry is applied**, `is_filled_by` checks the limits again, because the proposer may have larger ones.
 //! 3. **Before each step of a checkpoint**, `update` notices that a disk is full or has space again, and `pressure`
 //!    tells the scheduler to run checkpoints that free space.

@@ -45,6 +45,11 @@ impl Storage {
         self.space.may_be_filled_by(bytes, facts(cx, &self.checkpoints))
     }
 
+    /// Whether writes wait for a checkpoint, because they near the quota.
+    pub(crate) fn awaits_checkpoint(&self, cx: &LogContext) -> bool {
+        self.space.awaits_checkpoint(facts(cx, &self.checkpoints))
+    }
+
     /// Whether writes of `bytes` wait for the WAL's next segment.
     pub(crate) fn awaits_segment(&self, cx: &LogContext, bytes: u64, now: Duration) -> bool {
         self.space
