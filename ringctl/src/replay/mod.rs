@@ -60,7 +60,7 @@ use std::time::Duration;
 
 /// The space that a replay leaves free, because the disk may be a member's.
 const RESERVE_BYTES: u64 = 1 << 30;
-/// What a mapped revision or another header can add to a request.
+/// The bytes that mapped revisions and another header can add to a request.
 const REQUEST_SLACK_BYTES: usize = 64 << 10;
 
 #[derive(clap::Args)]
@@ -120,7 +120,7 @@ fn default_speeds(seconds: f64) -> Vec<u32> {
         .collect()
 }
 
-/// What is read from the capture once, for all runs.
+/// The results of reading the capture, which all runs share.
 struct Prepared {
     summary: Summary,
     expected: Fingerprint,

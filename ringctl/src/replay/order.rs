@@ -56,7 +56,7 @@ pub(super) enum Access {
     Write,
 }
 
-/// What the outcome of a write depends on, and what it changes.
+/// The keys and leases that a write compares or changes.
 pub(super) type Footprint = Vec<(Span, Access)>;
 
 /// The recent writes that have used one key.

@@ -69,7 +69,7 @@ struct Counters {
     failures: AtomicU64,
 }
 
-/// What the modelled clients got during a run.
+/// The counts of the modelled clients' responses during a run.
 #[derive(Clone, Copy, Serialize)]
 pub(super) struct Served {
     pub events: u64,

@@ -121,7 +121,7 @@ impl Report {
         [HEADINGS.map(str::to_string).into()].into_iter().chain(rows).collect()
     }
 
-    /// What was replayed, as headings and sentences.
+    /// The conditions of the runs, as headings and sentences.
     pub(super) fn inputs(&self) -> Vec<(&'static str, String)> {
         let CaptureFacts { script, keys, .. } = &self.capture;
         let model = &self.modelled;
@@ -212,7 +212,7 @@ impl Report {
     }
 }
 
-/// What a replay of this capture cannot show.
+/// The limits of a replay of this capture, as sentences for the report.
 pub(super) fn not_measured(capture: &CaptureFacts, members: usize, is_in_memory: bool) -> Vec<String> {
     let lines = [
         (true, "Your network: the members and their clients are on one machine."),

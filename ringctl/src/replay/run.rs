@@ -76,7 +76,7 @@ impl Run {
     }
 }
 
-/// What all runs share.
+/// Makes the runs of one replay.
 pub(super) struct Runner<'a> {
     pub scratch: &'a Scratch,
     pub settings: &'a Settings,

@@ -33,7 +33,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// What a script holds.
+/// The counts and sizes of a script.
 #[derive(Clone, Default, Serialize)]
 pub(super) struct Summary {
     pub writes: u64,

@@ -55,7 +55,7 @@ pub(super) struct Step {
     pub index: u64,
 }
 
-/// What [`Step::prepare`] finds out.
+/// The keys and leases that a step uses in its captured branch.
 #[derive(Default)]
 pub(super) struct Effects {
     pub footprint: Footprint,

@@ -1,4 +1,4 @@
-//! What the members and the replay itself take of the machine, from `/proc`.
+//! The CPU time and memory of the members and of the replay itself, from `/proc`.
 
 use std::collections::HashMap;
 use std::fs;

@@ -153,7 +153,7 @@ impl Window {
     }
 }
 
-/// What a run needs of a response.
+/// The fields of a response that a run checks.
 #[derive(Default)]
 struct Response {
     /// Only that of a write which a compare can refer to.

@@ -98,7 +98,7 @@ impl Capture {
     }
 }
 
-/// What a trial has collected.
+/// The files and the description that a trial keeps.
 pub(super) struct Contents<'a> {
     pub snapshots: &'a [UnnamedFile; 2],
     pub segments: &'a [Segment],
@@ -148,7 +148,7 @@ impl CaptureTarget {
         private(&wal, false).map_err(failed)?;
         let written = self.write(contents);
         if written.is_err() {
-            // What cannot be removed is still private, and the error names the directory.
+            // A file that cannot be removed is still private, and the error names the directory.
             let _ = fs::remove_dir_all(&wal);
             for name in SNAPSHOTS.into_iter().chain([TIMES, DESCRIPTION]) {
                 let _ = fs::remove_file(self.directory.join(name));

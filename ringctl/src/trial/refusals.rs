@@ -60,7 +60,7 @@ impl Limit {
         }
     }
 
-    /// What the operator can raise, so that ringd accepts the request.
+    /// The setting that the operator can raise, so that ringd accepts the request.
     pub(super) fn raised_by(&self) -> Option<&'static str> {
         match self {
             Limit::Arrival(ArrivalError::ReadMemory { .. }) => Some("--memory-budget"),

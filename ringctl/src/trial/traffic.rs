@@ -1,4 +1,4 @@
-//! What a member did that its WAL does not show, from two scrapes of its metrics.
+//! A member's reads, watches and CPU use, which its WAL lacks, from two scrapes of its metrics.
 
 use crate::doctor::Scrape;
 use serde::{Deserialize, Serialize};

@@ -19,7 +19,7 @@ impl CheckpointScheduler {
         self.store.size() + self.unstored().growth
     }
 
-    /// What the writes since the last cut add to the size, if a checkpoint is running, or is due in order to free
+    /// The bytes that the writes since the last cut add, if a checkpoint is running, or is due in order to free
     /// quota. Otherwise it is 0.
     pub(crate) fn growth_beside_checkpoint(&self, state: &State) -> u64 {
         let quota = self.bounds.quota_bytes;

@@ -30,7 +30,7 @@ impl Workplace {
         place
     }
 
-    /// What `trial --keep` wrote in the first format: 41 puts in two seconds, with a lease and a compaction.
+    /// A stored capture of format 1: 41 puts in two seconds, with a lease and a compaction.
     fn sample() -> Workplace {
         let place = Workplace(tempfile::tempdir().unwrap());
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/samples/capture-format-1.tar.gz");
