@@ -3,7 +3,7 @@
 name: ringd
 
 x-member: &member
-  image: ringd.invalid/ringd:0.5.0
+  image: ringd.invalid/ringd:0.6.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s

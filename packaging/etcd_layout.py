@@ -11,7 +11,7 @@ from debian import ARCHITECTURES
 REPOSITORY = "etcd"
 # The suffix of tags like those of registry.k8s.io/etcd. Raise it for each release with the same etcd version: kubeadm
 # upgrades only to a higher tag.
-IMAGE_REVISION = 3
+IMAGE_REVISION = 4
 # Each name with the program behind it. ringctl acts as etcdctl or etcdutl under those names.
 NAMES = {"etcd": "ringd", "etcdctl": "ringctl", "etcdutl": "ringctl", "ringctl": "ringctl"}
 BIN = "usr/local/bin"

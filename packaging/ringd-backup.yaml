@@ -36,7 +36,7 @@ spec:
       containers:
         - name: backup
           # Load the image on the nodes, or name your own registry and remove the pull policy.
-          image: ringd.invalid/ringd:0.5.0
+          image: ringd.invalid/ringd:0.6.0
           imagePullPolicy: Never
           command:
             - ringctl

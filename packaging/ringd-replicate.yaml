@@ -26,7 +26,7 @@ spec:
       containers:
         - name: replicate
           # Load the image on the nodes, or name your own registry and remove the pull policy.
-          image: ringd.invalid/ringd:0.5.0
+          image: ringd.invalid/ringd:0.6.0
           imagePullPolicy: Never
           command:
             - ringctl
