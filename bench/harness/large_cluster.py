@@ -2,10 +2,21 @@
 
 import argparse
 
+from .cluster import NAMES
 from .figures import Json
 
 P99_LIMIT_US = 100_000
 NODES_MIN, NODES_MAX = 3, 3_000_000
+GIB = 2**30
+# Above any store here, so that the disk is the only limit.
+QUOTA_FLAG = f"--quota-backend-bytes={128 * GIB}"
+DISK_MARGIN_BYTES = 2 * GIB
+# An upper estimate of a pod's share of ringd's page file, with that of the Nodes and Leases.
+STORE_BYTES_PER_POD = 4_000
+# The uncompacted history of two compaction intervals in the page file.
+HISTORY_BYTES_PER_NODE = 32_000
+# The WAL and the reserve for a full disk.
+MEMBER_BYTES = GIB
 
 
 def node_count(text: str) -> int:
@@ -21,10 +32,10 @@ def is_sustained(run: Json) -> bool:
     return is_fast and not run["aborted"] and not run["watches_cancelled"]
 
 
-def by_size(runs: list[Json]) -> dict[int, list[Json]]:
-    """The rounds at each number of nodes, in ascending order."""
-    sizes = sorted({run["node_count"] for run in runs})
-    return {nodes: [run for run in runs if run["node_count"] == nodes] for nodes in sizes}
+def disk_bytes(nodes: int, pods_per_node: int) -> int:
+    """An upper estimate for three members of ringd."""
+    member_bytes = nodes * (pods_per_node * STORE_BYTES_PER_POD + HISTORY_BYTES_PER_NODE) + MEMBER_BYTES
+    return len(NAMES) * member_bytes + DISK_MARGIN_BYTES
 
 
 def p99_us(trial: Json) -> float:

@@ -23,7 +23,7 @@ from pathlib import Path
 from . import gateway, options
 from .cluster import NAMES, Cluster, endpoints
 from .figures import OURS, Json, digits, markdown_table
-from .large_cluster import is_sustained, node_count, p99_us
+from .large_cluster import GIB, QUOTA_FLAG, disk_bytes, is_sustained, node_count, p99_us
 from .machine import WORK, Failure, memory_bytes, say
 from .object_runs import PODS
 from .options import Option
@@ -31,21 +31,11 @@ from .repeatable import STEAL_MAX, stolen_seconds_by_cpu, with_steal
 from .runner import Runner, Settings
 from .server import RESTART_SECONDS, settle
 
-GIB = 2**30
 CORES = 2
 RESTART_SECONDS_MAX = 10
 COMPACT_SECONDS, SETTLE_SECONDS, PROGRESS_SECONDS = 120, 60, 30
 # How much longer than its measurement a load may take, which includes filling the store.
 OVERRUN_SECONDS_MAX = 3600
-# Above any store here, so that the disk is the only limit.
-QUOTA_BYTES = 128 * GIB
-DISK_MARGIN_BYTES = 2 * GIB
-# An upper estimate of a pod's share of ringd's page file, with that of the Nodes and Leases.
-STORE_BYTES_PER_POD = 4_000
-# The uncompacted history of two compaction intervals in the page file.
-HISTORY_BYTES_PER_NODE = 32_000
-# The WAL and the reserve for a full disk.
-MEMBER_BYTES = GIB
 # The load generator keeps the shared part of each Deployment's pods.
 LOADER_BYTES_PER_POD = 400
 # Of load before the leader hands over.
@@ -68,12 +58,11 @@ OPTIONS = (
 
 def require_room(arguments: argparse.Namespace) -> None:
     pods = arguments.nodes * arguments.pods_per_node
-    member_bytes = pods * STORE_BYTES_PER_POD + arguments.nodes * HISTORY_BYTES_PER_NODE + MEMBER_BYTES
     try:
         arguments.directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise Failure(f"--directory: failed to create {arguments.directory}: {error.strerror}") from error
-    disk = len(NAMES) * member_bytes + DISK_MARGIN_BYTES, shutil.disk_usage(arguments.directory).free
+    disk = disk_bytes(arguments.nodes, arguments.pods_per_node), shutil.disk_usage(arguments.directory).free
     memory = len(NAMES) * arguments.budget_gib * GIB + pods * LOADER_BYTES_PER_POD, memory_bytes()[1]
     for what, (needed, free) in ((f"disk under {arguments.directory}", disk), ("memory", memory)):
         if free < needed:
@@ -279,7 +268,7 @@ def run(arguments: argparse.Namespace) -> int:
     runner = Runner.open(arguments, {OURS: arguments.ringd}, Settings("quick" if arguments.quick else "default"))
     runner.work = arguments.directory.resolve()
     runner.keep("largest-cluster", arguments.output)
-    flags = [f"--memory-budget={int(arguments.budget_gib * 1024)}MiB", f"--quota-backend-bytes={QUOTA_BYTES}"]
+    flags = [f"--memory-budget={int(arguments.budget_gib * 1024)}MiB", QUOTA_FLAG]
     with runner.cluster(OURS, *flags, *arguments.flags.split(), cores=CORES, tls=True) as cluster:
         try:
             verdicts = run_parts(runner, Scenario(arguments, cluster))

@@ -109,15 +109,20 @@ def syncs(server: str) -> bool:
     return server not in PEERS or PEERS[server].syncs
 
 
-def lead(runs: Runs, rivals: Sequence[str], figure: Figure) -> str:
-    """Of the medians, over the best of the rivals. There is none unless all were measured."""
+def best(runs: Runs, rivals: Sequence[str], figure: Figure) -> str | None:
+    """The rival with the best median. There is none unless all were measured."""
     rounds = {name: figures.values(runs.get(name, []), figure.path) for name in rivals}
-    if not all(rounds.values()) or not runs.get(OURS):
+    if not all(rounds.values()):
+        return None
+    return (max if figure.unit == "/s" else min)(rivals, key=lambda name: statistics.median(rounds[name]))
+
+
+def lead(runs: Runs, rivals: Sequence[str], figure: Figure) -> str:
+    """Of the medians, over the best of the rivals."""
+    if not (rival := best(runs, rivals, figure)) or not runs.get(OURS):
         return "–"
-    is_rate = figure.unit == "/s"
-    best = (max if is_rate else min)(rivals, key=lambda name: statistics.median(rounds[name]))
-    above, below = (OURS, best) if is_rate else (best, OURS)
-    return f"{figures.ratio(runs[above], runs[below], figure.path)} ({best})"
+    above, below = (OURS, rival) if figure.unit == "/s" else (rival, OURS)
+    return f"{figures.ratio(runs[above], runs[below], figure.path)} ({rival})"
 
 
 def figure_table(results: Json, measured: Mapping[str, Runs], transport: str) -> Table:

@@ -38,7 +38,7 @@ class Selection(InDirectory):
         every = [load.name for load in peer_loads.LOADS]
         for words in ("", "--only peers", "--quick --only peers --only pods"):
             self.assertEqual(self.selected(words), every, words)
-        for words in ("--quick", "--no-peers", "--only pods", "--probe"):
+        for words in ("--quick", "--no-peers", "--only pods"):
             self.assertEqual(self.selected(words), [], words)
         self.assertEqual(self.selected("--only peers-gets"), ["peers-gets"])
 
@@ -205,7 +205,7 @@ class Reports(unittest.TestCase):
         text = report.peer_tables(self.results)
         self.assertIn("unfinished steps with the peers: peers-writers", text)
         self.assertNotIn(WRITERS.title, text)
-        self.assertNotIn("peers", "".join(report.perf_regions(self.results).values()))
+        self.assertEqual(report.perf_regions(self.results)["peers"], text)
 
 
 class IoDriver(unittest.TestCase):

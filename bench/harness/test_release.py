@@ -12,6 +12,7 @@ from .__main__ import parse
 from .figures import Figure, Json
 from .machine import ROOT, Failure
 from .network import ISOLATED
+from .peers import PEERS
 from .release import ladder, plan, publish, report, saturation, steps
 from .runner import Runner
 from .test_support import InDirectory
@@ -32,25 +33,23 @@ MACHINE = {
 README = "before\n<!-- headlines: written by scripts/bench release -->\nstale\n<!-- end of headlines -->\nafter\n"
 
 
-def trial(nodes: int, is_long: bool, p99_ms: float = 10) -> Json:
+def trial(nodes: int, p99_ms: float = 10) -> Json:
     latency = {"calls": 1, "p99_us": p99_ms * 1000}
     return {
         "node_count": nodes,
-        "is_long": is_long,
-        "seconds": 600 if is_long else 15,
+        "seconds": 600,
         "heartbeats": latency,
         "event_delay": latency,
-        "series": [{"heartbeat_p99_us": p99_ms * 1000}],
         "aborted": None,
         **dict.fromkeys(("watches_cancelled", "compactions", "stolen", "server_busy", "rss_bytes", "data_bytes"), 0),
     }
 
 
-def search(p99_ms: Callable[[int, bool], float]) -> list[Json]:
+def search(p99_ms: Callable[[int], float]) -> list[Json]:
     trials: list[Json] = []
-    while choice := ladder.choose(trials):
-        nodes = ladder.nodes_at(1000, choice.rung)
-        trials.append(trial(nodes, choice.is_long, p99_ms(nodes, choice.is_long)) | {"rung": choice.rung})
+    while (rung := ladder.next_rung(trials)) is not None:
+        nodes = ladder.nodes_at(1000, rung)
+        trials.append(trial(nodes, p99_ms(nodes)) | {"rung": rung})
     return trials
 
 
@@ -65,15 +64,21 @@ def model_round(value: float) -> Json:
 def model_results() -> Json:
     factors = {"ringd": 4, "ringd on epoll": 3, ETCD: 1}
     rounds = {name: [model_round(value * factor) for value in (900, 100, 200)] for name, factor in factors.items()}
-    trials = {"ringd": search(lambda nodes, _: nodes / 40), ETCD: search(lambda nodes, _: nodes / 9)}
+    trials = {"ringd": search(lambda nodes: nodes / 30), ETCD: search(lambda nodes: nodes / 9)}
+    beside_peers = rounds | {
+        name: [model_round(value * factor) for value in (900, 100, 200)]
+        for name, factor in zip(PEERS, (0.5, 0.25, 2), strict=True)
+    }
+    measured = {plan.THREE.name: trials} | {step.name: beside_peers for step in plan.PEER_STEPS}
     return {
         "format": publish.FORMAT,
         "quick": False,
         "machine": dict(MACHINE),
         "version": "ringd-0.3.0",
         "references": [ETCD],
+        "peer_versions": {},
         "commands": ["scripts/bench release"],
-        "steps": {step.name: trials if step in plan.LARGE else rounds for step in plan.STEPS},
+        "steps": {step.name: measured.get(step.name, rounds) for step in plan.STEPS},
         "loads": {"reads": "one member", "everyday": "50 updates/s"},
         "finished": [step.name for step in plan.STEPS],
         "failures": [],
@@ -81,38 +86,35 @@ def model_results() -> Json:
 
 
 class Ladder(unittest.TestCase):
-    def test_long_run_takes_the_largest_size_with_a_margin(self) -> None:
-        trials = search(lambda nodes, _: nodes / 25)
-        self.assertEqual([each["node_count"] for each in trials], [1000, 1500, 2200, 3400, 1500])
+    def test_search_climbs_until_a_size_fails(self) -> None:
+        trials = search(lambda nodes: nodes / 25)
+        self.assertEqual([each["node_count"] for each in trials], [1000, 1500, 2200, 3400])
+        self.assertIs(ladder.sustained(trials), trials[-2])
+        self.assertEqual(report.failure_cell(trials), "3 400 (tried 600 s)")
+
+    def test_search_descends_from_a_size_that_is_too_large(self) -> None:
+        trials = search(lambda nodes: nodes / 6)
+        self.assertEqual([each["node_count"] for each in trials], [1000, 670, 440])
         self.assertIs(ladder.sustained(trials), trials[-1])
-        self.assertEqual((report.probe_cell(trials), report.failure_cell(trials)), ("2 200", "3 400 (tried 15 s)"))
+        self.assertEqual(report.failure_cell(trials), "670 (tried 600 s)")
 
-    def test_probes_descend_from_a_size_that_is_too_large(self) -> None:
-        self.assertEqual([each["node_count"] for each in search(lambda nodes, _: nodes / 6)], [1000, 670, 440, 440])
+    def test_search_ends_if_every_size_passes_or_fails(self) -> None:
+        passed, failed = search(lambda _: 10), search(lambda _: 200)
+        self.assertEqual([len(passed), len(failed)], [ladder.TRIALS_MAX] * 2)
+        self.assertEqual(report.failure_cell(passed), "none tried")
+        self.assertIsNone(ladder.sustained(failed))
 
-    def test_failed_long_run_overrules_its_probe(self) -> None:
-        trials = search(lambda nodes, is_long: 200 if nodes > (1000 if is_long else 1500) else 10)
-        self.assertEqual(ladder.sustained(trials)["node_count"], 1000)
-        self.assertEqual(report.failure_cell(trials), "1 500 (tried 600 s)")
-
-    def test_probes_and_aborted_runs_are_never_sustained(self) -> None:
-        self.assertIsNone(ladder.sustained(search(lambda _, is_long: 200 if is_long else 10)))
-        self.assertIsNone(ladder.sustained([trial(1000, True) | {"aborted": "late"}]))
-
-    def test_stalled_probe_is_repeated_once(self) -> None:
-        calm = trial(1000, False) | {"rung": 0}
-        stalled = calm | {"heartbeats": {"calls": 1, "p99_us": 300_000}}
-        choices = [ladder.choose(trials).rung for trials in ([stalled], [stalled, stalled], [stalled, calm])]
-        self.assertEqual(choices, [0, -1, 1])
-        self.assertIsNone(ladder.smallest_failure([stalled, calm]))
+    def test_aborted_trial_is_not_sustained(self) -> None:
+        self.assertIsNone(ladder.sustained([trial(1000) | {"aborted": "late"}]))
 
 
 class Running(InDirectory):
-    def run_steps(self, results: Json, rounds: mock.Mock, minutes: float = 0) -> Json:
+    def run_steps(self, results: Json, rounds: mock.Mock, minutes: float = 0, nodes_max: int = 10**6) -> Json:
         runner = replace(self.runner(minutes=minutes), results=results)
         arguments = parse("release", ["--three-nodes=1000,1000", "--steal-retries=0"])
         trials = mock.MagicMock()
-        trials().__enter__().run = lambda nodes, is_long: trial(nodes, is_long, nodes / 25)
+        trials().__enter__().run = lambda nodes: trial(nodes, nodes / 25)
+        trials().__enter__().fits = lambda nodes: nodes <= nodes_max
         measure = mock.Mock(side_effect=lambda _, step, name: getattr(rounds, step.name)(name))
         with mock.patch.multiple(steps, measure_round=measure, Trials=trials):
             steps.Steps(runner, arguments).run([plan.Short("reads", 1, {}), plan.THREE, plan.Short("put", 1, {})])
@@ -127,6 +129,13 @@ class Running(InDirectory):
         self.assertEqual(results["finished"], ["put", "reads", "three"])
         self.assertEqual([call.args[0] for call in rounds.put.call_args_list], ["ringd", ETCD] * 3)
         self.assertIn("error: reads on ringd", report.machine_list(results))
+
+    def test_size_beyond_the_disk_is_not_tried(self) -> None:
+        rounds = mock.Mock(**{f"{step}.return_value": {"rate": 1} for step in ("reads", "put")})
+        for nodes_max, sizes in ((2000, [1000, 1500]), (500, [])):
+            results = self.run_steps(model_results() | {"steps": {}, "finished": []}, rounds, nodes_max=nodes_max)
+            self.assertEqual([each["node_count"] for each in results["steps"]["three"]["ringd"]], sizes)
+            self.assertEqual("three" in results["finished"], bool(sizes))
 
 
 class Saturation(InDirectory):
@@ -230,8 +239,8 @@ class Headlines(InDirectory):
 
     def test_round_that_kept_its_steal_time_is_named(self) -> None:
         results = model_results()
-        results["steps"]["put"] = {"ringd": [{"steal": 0.05}, {"steal": 0.01}]}
-        self.assertIn("2 % steal time: put (1 of 2, up to 5.0 %)", report.disturbed_rounds(results))
+        results["steps"]["pods"] = {"ringd": [{"steal": 0.05}, {"steal": 0.01}]}
+        self.assertIn("2 % steal time: pods (1 of 2, up to 5.0 %)", report.disturbed_rounds(results))
 
 
 class Publishing(InDirectory):
@@ -246,15 +255,23 @@ class Publishing(InDirectory):
         publish.write(model_results(), self.folder)
         self.assertIn("epoll | updates | 600/s (300–2 700) | 200/s (100–900) |", self.perf.read_text())
         self.assertIn("| nodes sustained | 2 200 | 670 |", self.perf.read_text())
-        self.assertIn("full load | 800/s | 200/s |", self.readme.read_text())
+        self.assertIn("mutual TLS | 800/s | 200/s |", self.readme.read_text())
         region = re.compile(r"<!-- (\w+): written by scripts/bench release.*?end of \1 -->", re.DOTALL)
         for path, before in ((self.perf, self.original), (self.readme, README)):
             self.assertEqual(region.sub("", path.read_text()), region.sub("", before))
 
-    def test_headline_on_nodes_has_their_pods_and_the_largest_probes(self) -> None:
+    def test_headline_on_nodes_names_their_pods_and_the_shared_cores(self) -> None:
         table = report.headline_table(model_results())
-        self.assertRegex(table, r"nodes of four pods .* ten minutes \| 2 200 \| 670 \|")
-        self.assertIn("probe passed | 3 400 | 670 |", table)
+        self.assertRegex(table, r"nodes of 30 pods of 10 KB .* share two cores, mutual TLS \| 2 200 \| 670 \|")
+
+    def test_headline_has_the_lead_over_the_best_peer_only_if_all_were_measured(self) -> None:
+        results = model_results()
+        table = report.headline_table(results)
+        self.assertIn("one member on one core | 800/s | 200/s | 4–4× | 2–2× (kine in memory) |", table)
+        self.assertIn("at a time | 0.8 ms | 0.2 ms | 0.25–0.25× | 0.062–0.062× (kine on SQLite) |", table)
+        self.assertIn("mutual TLS | 800/s | 200/s | 4–4× | – |", table)
+        results["steps"]["peers-gets"] = results["steps"]["peers-gets"] | {"T4": []}
+        self.assertRegex(report.headline_table(results), r"Gets of pods .* 4–4× \| – \|")
 
     def test_bars_are_proportional_to_their_figures(self) -> None:
         publish.write(model_results(), self.folder)
@@ -269,7 +286,7 @@ class Publishing(InDirectory):
         results["finished"].remove("pods")
         publish.write(results, self.folder)
         self.assertIn("unfinished steps: pods", self.perf.read_text())
-        self.assertNotRegex(self.perf.read_text() + self.readme.read_text(), r"pods.*full load \|")
+        self.assertNotRegex(self.perf.read_text() + self.readme.read_text(), r"pods, full load \||core, mutual TLS")
 
     def test_refusal_changes_no_document(self) -> None:
         self.readme.write_text("# ringd\n")

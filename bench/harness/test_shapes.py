@@ -1,4 +1,4 @@
-"""Tests of the sweep's flags, of what it runs again, and of what it publishes."""
+"""Tests of the sweep's flags, of what it runs again, and of its picture."""
 
 import subprocess
 from dataclasses import replace
@@ -7,15 +7,15 @@ from xml.etree import ElementTree
 
 from .figures import OURS, Json
 from .machine import ROOT, Failure
-from .network import ISOLATED
 from .process import running
 from .shapes import measure, report
 from .shapes.command import pending
-from .shapes.plan import CELLS, POD_BUDGET_BYTES, SLOW_CLIENTS, Cell, Setting, Shape
+from .shapes.plan import POD_BUDGET_BYTES, SCALES, SETTINGS, SHAPES, SLOW_CLIENTS, Cell, Setting, Shape
 from .shapes.verdicts import ETCD, flags
 from .test_support import InDirectory
 
 MIB = 1 << 20
+CELLS = [Cell(shape, setting, scale) for shape in SHAPES for setting in SETTINGS for scale in SCALES]
 USUAL, LARGE = CELLS[:2]
 
 
@@ -82,18 +82,10 @@ class Sweep(InDirectory):
         runs = clean_sweep() | {LARGE.run_name(OURS): result(cpu=200)}
         del runs[USUAL.run_name(ETCD)]
         for redo, count in ((None, 1), ("flagged", 3), ("all", len(clean_sweep()))):
-            self.assertEqual(len(pending(runs, list(CELLS), [OURS, ETCD], redo)), count, redo)
+            self.assertEqual(len(pending(runs, CELLS, [OURS, ETCD], redo)), count, redo)
 
-    def test_only_a_complete_sweep_is_published_and_its_flags_show(self) -> None:
-        (self.folder / "PERF.md").write_text((ROOT / "PERF.md").read_text())
-        (self.folder / report.PICTURE).parent.mkdir(parents=True)
+    def test_picture_frames_the_flagged_cells(self) -> None:
         runs = clean_sweep() | {LARGE.run_name(OURS): result(cpu=250)}
-        results = {"runs": runs, "machine": {"network": ISOLATED}, "settings": {"debug": False}}
-        report.publish(results, self.folder)
-        self.assertIn(f"Flagged: 1 of {len(CELLS)} cells", (self.folder / "PERF.md").read_text())
-        marks = list(ElementTree.parse(self.folder / report.PICTURE).iter())
+        marks = list(ElementTree.fromstring(report.picture(runs)).iter())
         framed = [marks[at + 1].text for at, mark in enumerate(marks) if mark.get("stroke")]
         self.assertEqual(framed, ["2.50", "0.03"])
-        del runs[USUAL.run_name(ETCD)]
-        with self.assertRaisesRegex(Failure, "missing"):
-            report.publish(results, self.folder)

@@ -14,7 +14,7 @@ from ..figures import Figure, Json
 from ..machine import Failure
 from ..object_runs import Updates
 from ..process import metrics
-from ..release.plan import EVERYDAY_PODS, NO_HEARTBEATS, PODS, STORED_PODS, SinglePuts
+from ..release.plan import EVERYDAY_PODS, NO_HEARTBEATS, PODS, STORED_PODS
 from ..repeatable import STREAMS
 from ..runner import Runner
 from ..server import settle
@@ -118,7 +118,7 @@ PACED = replace(PACED, keys=EVERYDAY_PODS, members=3)
 PODS_ROW = FullLoad("pods", "10 KB pods", FULL, keys=PODS)
 LONE = (
     Puts("lone", "One put at a time at a follower", (P50,), SHALLOW, members=3),
-    SinglePuts("lone-single", "One member: one put at a time", (P50,)),
+    Puts("lone-single", "One member: one put at a time", (P50,), SHALLOW),
 )
 FLOOD = neighbours.Case("flood", "", (P99, Figure("the flood's writes", "flood.rate", "/s")), neighbours.WRITES)
 RANDOM_FLOOD = replace(FLOOD, flood=replace(FLOOD.flood, flags=("--incompressible",)))

@@ -1,4 +1,4 @@
-"""Measures every published comparison with etcd in one run of about 90 minutes, on an otherwise idle machine.
+"""Measures every published comparison with etcd and the peers in one run of over two hours, on an idle machine.
 
 A complete run is written into PERF.md, README.md and docs/images/headlines.svg. Every run leaves results.json, which is
 saved after each round, tables.md and headlines.svg in target/release-figures/<time>/. A round that ends in an error is
@@ -10,9 +10,8 @@ best number of requests in flight. A round with over 2 % steal time is repeated,
 A step that measures latencies starts again with a lighter load if a server uses over 70 % of its core or falls behind.
 If the lightest load saturates a server too, PERF.md says so, and the step has no headline.
 
-The steps `peers-*` add about 35 minutes, and compare one member with kine and T4 too. Their tables are only printed and
-in tables.md. `--only peers` selects them all, and a smoke test has them only if they are named. A peer's round that
-ends in an error is named and not repeated, and its step goes on.
+The steps `peers-*` compare one member with kine and T4 too. `--only peers` selects them all, and a smoke test has them
+only if they are named. A peer's round that ends in an error is named and not repeated, and its step goes on.
 
 Exits with 1 after such an error, or if a step is unfinished. A size that is not sustained is no error.
 """
@@ -37,7 +36,7 @@ from . import plan, publish, report
 from .steps import Steps
 
 SETTLE_SECONDS = 2
-QUICK_NODES, QUICK_SECONDS = (60, 60), 1.0
+QUICK_NODES, QUICK_SECONDS = (6, 6), 1.0
 PARTS = (*(step.name for step in plan.STEPS), peers.PART)
 
 
@@ -51,17 +50,13 @@ OPTIONS = (
     options.program("--etcd", "etcd 3.6 or newer"),
     options.GO_BENCH,
     *peers.OPTIONS,
-    *(
-        Option(f"--{step.name}-nodes", step.first_nodes, "of the first probes: RINGD,ETCD", QUICK_NODES, type=size_pair)
-        for step in plan.LARGE
-    ),
+    Option("--three-nodes", plan.THREE.first_nodes, "of the first trials: RINGD,ETCD", QUICK_NODES, type=size_pair),
     Option("--rounds", repeatable.ROUNDS, "of a headline", type=options.at_least(1)),
     Option("--seconds", repeatable.SECONDS, "of a headline's round", type=options.at_least(1.0)),
     repeatable.NO_PROBES,
     repeatable.STEAL_RETRIES,
     Option("--minutes", 0.0, "skips what would end later"),
     Option("--only", None, "a step; may be repeated", action="append", choices=PARTS),
-    Option("--probe", False, "only probes the sizes of the large clusters"),
     options.QUICK,
     options.OUTPUT,
     Option("--resume", None, "continues the run of a results.json, with the same binaries", type=Path, metavar="FILE"),
@@ -74,8 +69,7 @@ def selected_steps(arguments: argparse.Namespace) -> list[plan.Short | plan.Larg
     if peers.PART in only:
         only |= {step.name for step in plan.PEER_STEPS}
     left_out = () if peers.are_wanted(arguments) else plan.PEER_STEPS
-    candidates = plan.LARGE if arguments.probe else plan.STEPS
-    return [step for step in candidates if step not in left_out and (not only or step.name in only)]
+    return [step for step in plan.STEPS if step not in left_out and (not only or step.name in only)]
 
 
 def provide_binaries(arguments: argparse.Namespace, steps: list[plan.Short | plan.Large], earlier: Json) -> Json:
@@ -160,7 +154,7 @@ def run(arguments: argparse.Namespace) -> int:
     runner = open_run(arguments, steps)
     results, folder = runner.results, runner.output
     Steps(runner, arguments).run(steps)
-    parts = [*report.perf_regions(results).values(), report.peer_tables(results), report.disturbed_rounds(results)]
+    parts = [*report.perf_regions(results).values(), report.disturbed_rounds(results)]
     tables = "\n\n".join(filter(None, parts))
     print(tables)
     (folder / "tables.md").write_text(f"{tables}\n")
@@ -171,5 +165,5 @@ def run(arguments: argparse.Namespace) -> int:
         print(publish.write(results))
     else:
         print(f"steps are unfinished: pass {folder / 'results.json'} to --resume, or to --render to publish the rest")
-    is_done = arguments.probe or all(step.is_optional or step.name in results["finished"] for step in steps)
+    is_done = all(step.is_optional or step.name in results["finished"] for step in steps)
     return int(bool(results["failures"]) or not is_done)

@@ -18,7 +18,7 @@ from ..object_runs import Updates
 from ..peer_loads import PeerLoad
 from ..runner import Runner
 from ..server import LOAD_CORE, SERVER_CORE, Server, free_ports
-from ..workloads import SHALLOW, VALUE_BYTES, Workload
+from ..workloads import Workload
 from .saturation import with_server_busy
 
 PODS, EVERYDAY_PODS, FLOOD_PODS, STORED_PODS = 5_000, 2_000, 2_000, 40_000
@@ -29,7 +29,6 @@ PACED_RATES = (100, 50, 25, 10)
 APISERVER_RATE = 300
 # A server is behind if it completes less of the offered rate. The Go client also skips updates when it is late itself.
 SERVED_MIN, APISERVER_SERVED_MIN = 0.9, 0.67
-PROBE_SECONDS = 15
 # How long a killed leader stays down.
 DOWN_SECONDS = 3
 
@@ -65,24 +64,12 @@ class Large:
 
     name: str
     budget: float
-    title: str
-    members: int
+    pods_per_node: int
     seconds: float
     compact_interval: float
     # The default starting sizes of ringd and etcd.
     first_nodes: tuple[int, int]
     is_optional: bool = False
-
-
-class OnOneMember(Workload[Server]):
-    def setup(self, runner: Runner, name: str) -> AbstractContextManager[Server]:
-        return runner.server(name)
-
-
-class SinglePuts(OnOneMember):
-    def measure(self, runner: Runner, server: Server) -> Json:
-        # The generator itself fails unless the revision has risen by exactly its acknowledged writes.
-        return server.load("put", *SHALLOW, "--value-bytes", VALUE_BYTES, "--seconds", runner.settings.seconds)
 
 
 class Reads(apiserver.Reads):
@@ -107,8 +94,11 @@ class Paced(Updates):
 
 
 @dataclass(frozen=True)
-class BesidePeers(OnOneMember):
+class BesidePeers(Workload[Server]):
     load: PeerLoad
+
+    def setup(self, runner: Runner, name: str) -> AbstractContextManager[Server]:
+        return runner.server(name)
 
     def measure(self, runner: Runner, server: Server) -> Json:
         def generate(words: Sequence[object]) -> Json:
@@ -169,9 +159,7 @@ WATCHED = replace(
 INCOMPRESSIBLE = replace(objects.CLUSTER, flags=objects.INCOMPRESSIBLE)
 KILLED = clients(Fault(kill_and_restart, ("follower", "own")))
 STORE: dict[str, Workload[Any]] = {"": objects.STORE, "import": objects.IMPORT}
-THREE = Large("three", 1510, "Three members, mutual TLS, ten minutes", 3, 600, 120, (50_000, 1_500))
-SINGLE = Large("single", 465, "One member, two minutes", 1, 120, 40, (130_000, 4_500))
-LARGE = (THREE, SINGLE)
+THREE = Large("three", 3600, 30, 600, 120, (58_000, 2_300))
 PEER_STEPS = tuple(map(beside_peers, peer_loads.LOADS))
 STEPS: tuple[Short | Large, ...] = (
     first_unsaturated(reads(3, "three members"), reads(1, "one member")),
@@ -184,8 +172,7 @@ STEPS: tuple[Short | Large, ...] = (
     Short("rolling", 80, clients(Fault(restart_all, ("all",))), seconds=7),
     Short("flood", 125, FLOODS, FLOOD_PODS),
     Short("store", 120, STORE, STORED_PODS, seconds=0, is_headline=True, is_timed=False),
-    Short("put", 45, {"": SinglePuts("put", "", ())}, is_headline=True),
-    *LARGE,
+    THREE,
     Short(
         "incompressible", 150, {"": INCOMPRESSIBLE}, PODS, seconds=8, is_optional=True, is_headline=True, is_probed=True
     ),

@@ -12,7 +12,7 @@ from . import plan, report
 # In target/, where `release` is cargo's.
 FOLDER = "release-figures"
 CHART = "docs/images/headlines.svg"
-FORMAT = "release-1"
+FORMAT = "release-2"
 
 
 def read(path: pathlib.Path) -> Json:
@@ -31,7 +31,7 @@ def refusal(results: Json) -> str | None:
     if results["machine"]["network"] != ISOLATED:
         return "it had no network namespace of its own, with cubic"
     published = {*results["finished"]} - {step.name for step in plan.PEER_STEPS}
-    return None if published else "it has no finished step whose figures PERF.md shows"
+    return None if published else "it has no finished step other than those with the peers"
 
 
 def is_complete(results: Json) -> bool:

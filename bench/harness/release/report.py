@@ -6,7 +6,7 @@ from decimal import ROUND_DOWN, Context
 
 from .. import charts, figures, peer_loads, tables
 from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits, markdown_table
-from ..large_cluster import is_sustained
+from ..peers import PEERS
 from ..repeatable import CONNECTIONS, paired_ratios, steal_note
 from . import ladder, plan
 from .saturation import is_saturated
@@ -30,7 +30,6 @@ class Headline:
     figure: Figure
     condition: str
     is_higher_better: bool = False
-    is_of_probe: bool = False
 
 
 def fault_figures(client: str) -> tuple[Figure, ...]:
@@ -66,7 +65,6 @@ GROUPS = {
         Group("rolling", "Rolling restart, three endpoints", fault_figures("all")),
     ),
     "member": (
-        Group("put", "One 256-byte put at a time", percentiles()[:1]),
         Group(
             "flood", "Quiet client's updates, alone", (*percentiles("none."), Figure("CPU", "none.server_busy", "%"))
         ),
@@ -90,20 +88,23 @@ LARGE_FIGURES = (
     Figure("CPU", "server_busy", "%"),
     Figure("peak RSS", "rss_bytes", "MiB"),
     Figure("peak disk", "data_bytes", "MiB"),
+    Figure("steal time", "stolen", "%"),
 )
 LEAD = "ringd's lead"
-WITH_TLS = "three members, mutual TLS"
-NODES = Figure("Simulated nodes of four pods", "node_count", "")
+WITH_TLS = "three members on one core, mutual TLS"
+NODES = Figure(f"Simulated nodes of {plan.THREE.pods_per_node} pods of 10 KB", "node_count", "")
+POD_UPDATES = Figure("Updates of 10 KB pods", "rate", "/s")
 HEADLINES = (
-    Headline("three", NODES, f"{WITH_TLS}, ten minutes", True),
-    Headline("three", NODES, f"largest {plan.PROBE_SECONDS}-second probe passed", True, is_of_probe=True),
-    Headline("pods", Figure("Updates of 10 KB pods", "rate", "/s"), f"{WITH_TLS}, full load", True),
-    Headline("everyday", Figure("Pod update, p50", "p50_us", "ms"), WITH_TLS + ", {load}"),
+    Headline("three", NODES, "three members and their clients share two cores, mutual TLS", True),
+    Headline("pods", POD_UPDATES, WITH_TLS, True),
+    Headline("peers-pods", POD_UPDATES, "one member on one core", True),
+    Headline("peers-gets", Figure("Gets of pods", "rate", "/s"), "one member on one core", True),
+    Headline("peers-pages", Figure("Pages of 500 pods", "rate", "/s"), "one member on one core", True),
+    Headline("peers-lone", Figure("Small write, p50", "p50_us", "ms"), "one member, one write at a time"),
+    Headline("everyday", Figure("Pod update, p50", "p50_us", "ms"), "three members, {load}"),
     Headline("reads", Figure("Consistent GET, p50", "many.read_p50_us", "ms"), "{load}, 50 resources"),
     Headline("killed", Figure("Slowest call, leader killed", "follower.slowest_us", "ms"), "a follower's client"),
-    Headline("put", Figure("Small put, p50", "p50_us", "ms"), "one member, one put at a time"),
     Headline("store", Figure("Resident memory", "rss_bytes", "MiB"), f"one member, {STORED}, restarted and read"),
-    Headline("store", Figure("First start on etcd's data", "import.start_seconds", "s"), f"ringd imports {STORED}"),
 )
 
 
@@ -112,18 +113,12 @@ def servers(results: Json) -> list[str]:
 
 
 def counted_runs(results: Json, step: str, server: str) -> list[Json]:
-    """The rounds of a finished step, or the long run that was sustained."""
+    """The rounds of a finished step, or the largest trial that was sustained."""
     runs: list[Json] = results["steps"].get(step, {}).get(server, [])
-    if any(step == large.name for large in plan.LARGE):
+    if step == plan.THREE.name:
         passed = ladder.sustained(runs)
         return [passed] if passed else []
     return runs if step in results["finished"] else []
-
-
-def largest_probe(trials: list[Json]) -> list[Json]:
-    """The largest that passed, if any did."""
-    passed = [trial for trial in trials if not trial["is_long"] and is_sustained(trial)]
-    return sorted(passed, key=lambda trial: trial["node_count"])[-1:]
 
 
 def with_load(results: Json, step: str, text: str) -> str:
@@ -142,8 +137,6 @@ def saturated_steps(results: Json) -> list[str]:
 
 
 def headline_runs(results: Json, headline: Headline, server: str) -> list[Json]:
-    if headline.is_of_probe:
-        return largest_probe(results["steps"].get(headline.step, {}).get(server, []))
     return [] if headline.step in saturated_steps(results) else counted_runs(results, headline.step, server)
 
 
@@ -171,13 +164,21 @@ def cut(ratio: float) -> str:
     return digits(float(Context(prec=2, rounding=ROUND_DOWN).create_decimal(f"{ratio:.6g}")))
 
 
+def peer_lead_cell(results: Json, headline: Headline) -> str:
+    """The lead over the peer with the best median. There is none unless all peers were measured."""
+    runs = {name: headline_runs(results, headline, name) for name in (OURS, *PEERS)}
+    best = peer_loads.best(runs, list(PEERS), headline.figure)
+    return f"{lead_cell([runs[OURS], runs[best]], headline.figure)} ({best})" if best else "–"
+
+
 def headline_table(results: Json) -> str:
     rows = []
     for each, values in medians(results).items():
         cells = [figures.median_and_range([value], each.figure.unit) for value in values]
         runs = [headline_runs(results, each, name) for name in servers(results)]
-        rows.append([each.figure.title, each.condition, *cells, lead_cell(runs, each.figure)])
-    return markdown_table(["figure", "condition", *servers(results), LEAD], rows)
+        leads = [lead_cell(runs, each.figure), peer_lead_cell(results, each)]
+        rows.append([each.figure.title, each.condition, *cells, *leads])
+    return markdown_table(["figure", "condition", *servers(results), "lead over etcd", "over the best peer"], rows)
 
 
 def headline_image(results: Json) -> str:
@@ -191,7 +192,7 @@ def headline_image(results: Json) -> str:
         panels.append(replace(charts.bars(headline.figure.title, "", {about: drawn}, width=420), legend={}))
     title = f"{' and '.join(servers(results))} on one machine with {results['machine']['cores']} cores"
     about = "Node counts are single runs, the rest medians of rounds. "
-    about += "Members share one core, or two for the nodes and the first start."
+    about += "Members share one core, or two with the clients for the nodes."
     return charts.image(title, about, panels, columns=2)
 
 
@@ -213,26 +214,18 @@ def failure_cell(trials: list[Json]) -> str:
     return f"{digits(failed['node_count'])} ({extent})"
 
 
-def probe_cell(trials: list[Json]) -> str:
-    return next((digits(trial["node_count"]) for trial in largest_probe(trials)), "none")
-
-
-def large_table(results: Json, step: plan.Large) -> str:
-    names = servers(results)
-    trials = [results["steps"].get(step.name, {}).get(name, []) for name in names]
-    size, *usage = (
-        [figure.title, *(figures.cell(counted_runs(results, step.name, name), figure) for name in names)]
+def large_table(results: Json) -> str:
+    names, step = servers(results), plan.THREE.name
+    rows = [
+        [figure.title, *(figures.cell(counted_runs(results, step, name), figure) for name in names)]
         for figure in LARGE_FIGURES
-    )
-    bounds = [
-        ["largest probe passed", *map(probe_cell, trials)],
-        ["smallest not sustained", *map(failure_cell, trials)],
     ]
-    return markdown_table([step.title, *names], [size, *usage, *bounds])
+    failures = [failure_cell(results["steps"].get(step, {}).get(name, [])) for name in names]
+    return markdown_table(["figure", *names], [*rows, ["smallest not sustained", *failures]])
 
 
 def peer_tables(results: Json) -> str:
-    """They are in no region of PERF.md. Empty if no step with the peers has begun."""
+    """Empty if no step with the peers has begun."""
     begun = [step.name for step in plan.PEER_STEPS if step.name in results["steps"]]
     measured = {name: results["steps"][name] for name in begun if name in results["finished"]}
     parts = []
@@ -272,5 +265,6 @@ def perf_regions(results: Json) -> dict[str, str]:
     return {
         "machine": machine_list(results),
         **{name: group_table(results, groups) for name, groups in GROUPS.items()},
-        "large": "\n\n".join(large_table(results, step) for step in plan.LARGE),
+        "peers": peer_tables(results),
+        "large": large_table(results),
     }

@@ -22,9 +22,9 @@ from .saturation import is_saturated
 from .trials import Trials
 
 ATTEMPTS = 2
-# When a round, or a trial beyond its long run's duration, is considered to hang.
-ROUND_SECONDS_MAX, TRIAL_OVERRUN_SECONDS_MAX = 180, 400
-QUICK_PROBES = 2
+# When a round, or a trial beyond its duration, is considered to hang. A trial first fills the store.
+ROUND_SECONDS_MAX, TRIAL_OVERRUN_SECONDS_MAX = 180, 1800
+QUICK_TRIALS = 2
 
 
 def raise_timeout(*_: object) -> None:
@@ -145,7 +145,7 @@ class Steps:
         return True
 
     def run_large(self, step: Large) -> bool:
-        sizes = zip((OURS, self.etcd), getattr(self.arguments, f"{step.name}_nodes"), strict=True)
+        sizes = zip((OURS, self.etcd), self.arguments.three_nodes, strict=True)
         ended = [self.search(step, name, first_nodes) for name, first_nodes in sizes]
         return all(ended)
 
@@ -154,21 +154,21 @@ class Steps:
         done = self.results["steps"].setdefault(step.name, {}).setdefault(name, [])
         first_nodes = done[0]["node_count"] if done else ladder.nodes_at(first_nodes, 0)
         title = f"{step.name} on {name}"
+        trials_max = QUICK_TRIALS if self.arguments.quick else ladder.TRIALS_MAX
         for _ in range(ATTEMPTS):
             with Trials(self.runner, step, name) as trials:
-                while choice := ladder.choose(done, QUICK_PROBES if self.arguments.quick else ladder.PROBES_MAX):
-                    nodes = ladder.nodes_at(first_nodes, choice.rung)
-                    if choice.is_long and self.arguments.probe:
-                        self.log(f"{title}: the long run would have {nodes} nodes")
-                        return False
+                while (rung := ladder.next_rung(done, trials_max)) is not None:
+                    nodes = ladder.nodes_at(first_nodes, rung)
+                    if not trials.fits(nodes):
+                        self.log(f"{title}: the disk has no room for {nodes} nodes")
+                        return bool(done)
                     if not self.has_time(title, step.seconds):
                         return False
-                    self.log(f"{title}: {'long run' if choice.is_long else 'probe'} with {nodes} nodes")
-                    seconds_max = TRIAL_OVERRUN_SECONDS_MAX + (step.seconds if choice.is_long else 0)
-                    trial = self.attempt(title, seconds_max, partial(trials.run, nodes, choice.is_long))
+                    self.log(f"{title}: {nodes} nodes")
+                    trial = self.attempt(title, TRIAL_OVERRUN_SECONDS_MAX + step.seconds, partial(trials.run, nodes))
                     if not trial:
                         break
-                    done.append(trial | {"rung": choice.rung})
+                    done.append(trial | {"rung": rung})
                     self.runner.save()
                     self.log(f"{title}: {describe(trial)}")
                 else:

@@ -32,7 +32,6 @@ OPTIONS = (
     Option("--output", None, "for the results; the runs that it has are kept", type=Path, metavar="DIRECTORY"),
     Option("--data", WORK, "for the members' files; a tmpfs avoids a busy disk", type=Path, metavar="DIRECTORY"),
     Option("--redo", None, "repeat the selected runs: all, or the flagged and failed", choices=("all", "flagged")),
-    Option("--publish", False, "write a complete sweep into PERF.md"),
     options.ETCD,
     *options.BUILD,
 )
@@ -87,6 +86,4 @@ def run(arguments: Namespace) -> int:
     (runner.output / "shapes.svg").write_text(report.picture(runs))
     print(report.table(runs, cells))
     say(f"the results are in {runner.output}")
-    if arguments.publish:
-        report.publish(runner.results)
     return int(any(flags(runs, cell) for cell in cells))

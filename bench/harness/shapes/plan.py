@@ -93,6 +93,3 @@ class Cell:
         before, _, measured = self.shape.steps.replace("=N", f"={self.size}").rpartition(" | ")
         slow = [SLOW_CLIENTS] if self.setting.has_slow_clients else []
         return slow + (before.split("; ") if before else []), measured.split("; ")
-
-
-CELLS = tuple(Cell(shape, setting, scale) for shape in SHAPES for setting in SETTINGS for scale in SCALES)

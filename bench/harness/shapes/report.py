@@ -1,17 +1,12 @@
-"""Shows the runs as a table, and as PERF.md's picture."""
+"""Shows the runs as a table, and as a picture."""
 
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 from ..charts import Chart, element, image
 from ..figures import OURS, Json, digits, markdown_table, scaled
-from ..machine import ROOT, Failure
-from ..network import ISOLATED
-from ..regions import replaced
-from .plan import CELLS, SCALES, SETTINGS, SHAPES, Cell
-from .verdicts import ETCD, flags, ratio, succeeded
+from .plan import SCALES, SETTINGS, SHAPES, Cell
+from .verdicts import ETCD, flags, ratio
 
-PICTURE = "docs/images/shapes.svg"
 PANELS = {"cpu_seconds": "CPU time of all members", "peak_bytes": "Peak memory of the largest member"}
 NAMES_WIDTH, TOP, TILE_WIDTH, TILE_HEIGHT, SETTING_GAP, PANEL_GAP = 205, 64, 38, 19, 6, 14
 SETTING_WIDTH = len(SCALES) * TILE_WIDTH + SETTING_GAP
@@ -75,18 +70,3 @@ def picture(runs: Json) -> str:
         "Blue is less than etcd, and orange is more. A red frame marks a flagged cell, and a dash one that etcd fails."
     )
     return image("ringd's cost divided by etcd's", about, [Chart("", "", {}, size, "".join(marks))])
-
-
-def publish(results: Json, root: Path = ROOT) -> None:
-    runs = results["runs"]
-    if missing := {cell.run_name(server) for cell in CELLS for server in (OURS, ETCD)} - runs.keys():
-        raise Failure(f"the sweep cannot be published: {len(missing)} runs are missing, such as {min(missing)}")
-    if results["machine"]["network"] != ISOLATED or results["settings"]["debug"]:
-        raise Failure("the sweep cannot be published: it needs release builds, and a network namespace with cubic")
-    flagged = sum(bool(flags(runs, cell)) for cell in CELLS)
-    failed = [sum(not succeeded(runs, cell, server) for cell in CELLS) for server in (OURS, ETCD)]
-    text = f"Flagged: {flagged} of {len(CELLS)} cells. ringd fails {failed[0]}, and etcd {failed[1]}."
-    text += f"\n\n![Ratios to etcd, by shape]({PICTURE})"
-    page = root / "PERF.md"
-    page.write_text(replaced(page.read_text(), "shapes", shapes=text))
-    (root / PICTURE).write_text(picture(runs))

@@ -50,7 +50,7 @@ fn benchmarks_complete_in_their_smallest_form() {
     let output = tempfile::tempdir().expect("a directory");
     let output = output.path().display();
     for command in [
-        format!("release --only pods --only store --only single --output '{output}/r'"),
+        format!("release --only pods --only store --only three --output '{output}/r'"),
         format!(r#"builds "$RINGD_BINARY" --no-etcd --only lone-single --output '{output}/b'"#),
         format!("largest-cluster --nodes 50 --minutes 0.02 --output '{output}/l'"),
         "large-store".to_string(),
