@@ -202,6 +202,7 @@ impl Store {
         block_on(async { Writer::login(&server, &mut model).await.round(1).await });
         assert!(server.stop().success());
         let checkpoint_revision = model.revision;
+        let pages = fs::read(server.page_file()).expect("the page file");
         server.restart();
         block_on(async {
             let mut writer = Writer::login(&server, &mut model).await;
@@ -209,13 +210,15 @@ impl Store {
             writer.round(2).await;
         });
         server.kill();
+        // On a busy machine, round 2 lasts long enough for further checkpoints.
+        fs::write(server.page_file(), &pages).expect("the page file is put back");
         let mut wal = vec![0; WAL_BYTES];
         let file = fs::File::open(segment(&server)).expect("the segment");
         file.read_exact_at(&mut wal, 0).expect("a read");
         let end = wal.iter().rposition(|byte| *byte != 0).expect("records") + 1;
         wal.truncate(end.next_multiple_of(4096));
         Store {
-            pages: fs::read(server.page_file()).expect("the page file"),
+            pages,
             server,
             model,
             checkpoint_revision,
