@@ -4,8 +4,8 @@
 //! the backup: `early` was written by commit 0d3650a, and has no digests; in `periods`, the clock was a day ahead at
 //! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
 //! `digests` has that same history, from commit 54ea0ee1, and a file of its `snapshot save`.
-//! `dfadc4b7` and `340c4f4c` are from those commits, and end in the same state. `backup-v2` has users, a quota and a
-//! lease that only its segments hold.
+//! `dfadc4b7`, `340c4f4c` and `2e59308d` are from those commits, and end in the same state. `backup-v2` has users, a
+//! quota and a lease that only its segments hold.
 
 use super::harness::*;
 use ringd_client::proto::LeaseTimeToLiveRequest;
@@ -76,6 +76,7 @@ fn backups_of_every_released_version_restore_to_ringd_and_etcd() {
         ("0.2.0", "digests"),
         ("0.3.0", "dfadc4b7"),
         ("0.4.0", "340c4f4c"),
+        ("0.5.0", "2e59308d"),
     ];
     let changelog = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../CHANGELOG.md")).unwrap();
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
