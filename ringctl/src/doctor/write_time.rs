@@ -78,8 +78,20 @@ impl MemberTimes {
         self.stalled >= STALLED_SECONDS
     }
 
-    /// The parts of a write of this member's clients, each with the member that has caused it.
-    fn parts<'a>(&'a self, members: &'a [MemberTimes], quorum: usize) -> Vec<(Part, &'a MemberTimes, f64)> {
+    /// The wait of all entries for the disk of `last` that cannot have been spent by this member's writes.
+    fn unspent_disk_seconds(&self, last: &MemberTimes) -> f64 {
+        let [_, own_disk, peers, ..] = self.of_write;
+        (last.disk - own_disk - peers).max(0.0) * self.writes
+    }
+
+    /// The parts of a write of this member's clients, each with the member that has caused it. `voters` are in the
+    /// order of their disks' speed. Takes from `unspent` what this member's writes have spent.
+    fn parts<'a>(
+        &'a self,
+        voters: &[&'a MemberTimes],
+        quorum: usize,
+        unspent: &mut f64,
+    ) -> Vec<(Part, &'a MemberTimes, f64)> {
         let [admission, own_disk, mut peers, cpu, apply] = self.of_write;
         let mut parts = vec![
             (Part::Admission, self, admission),
@@ -91,14 +103,15 @@ impl MemberTimes {
             let time = time.clamp(0.0, peers.max(0.0));
             peers -= time;
             parts.push((part, member, time));
+            time
         };
-        let mut voters = Vec::from_iter(members.iter().filter(|member| member.is_voter));
-        voters.sort_by(|one, other| one.disk.total_cmp(&other.disk));
         // The disks sync at the same time, so only the excess over this member's own counts.
         if let Some(last) = voters.get(quorum.saturating_sub(1)) {
             explain(Part::QuorumDisks, *last, last.disk - own_disk);
+            *unspent -= self.writes * explain(Part::QuorumDisks, *last, *unspent / self.writes);
         }
         // A follower depends on the leader, and the leader on the last follower of the fastest quorum.
+        let mut voters = voters.to_vec();
         voters.retain(|voter| voter.is_leader != self.is_leader);
         voters.sort_by(|one, other| (one.stalled.total_cmp(&other.stalled)).then(one.cpu.total_cmp(&other.cpu)));
         if let Some(peer) = voters.get(if self.is_leader { quorum.saturating_sub(2) } else { 0 }) {
@@ -136,8 +149,14 @@ impl WriteTime {
         let count: f64 = members.iter().map(|member| member.writes).sum();
         let mut part_seconds = BTreeMap::new();
         let mut by_member = BTreeMap::new();
+        let mut voters = Vec::from_iter(members.iter().filter(|member| member.is_voter));
+        voters.sort_by(|one, other| one.disk.total_cmp(&other.disk));
+        // A disk's mean spreads a rare stall over all entries, although the writes of one member have waited for it.
+        let mut unspent = voters.get(quorum.saturating_sub(1)).map_or(0.0, |last| {
+            members.iter().map(|member| member.unspent_disk_seconds(last)).sum()
+        });
         for writer in members.iter().filter(|member| member.writes > 0.0) {
-            for (part, member, time) in writer.parts(members, quorum) {
+            for (part, member, time) in writer.parts(&voters, quorum, &mut unspent) {
                 let share = time * writer.writes / count;
                 *part_seconds.entry(part).or_default() += share;
                 *by_member.entry((part, &member.name, member.is_leader)).or_default() += share;
@@ -217,5 +236,29 @@ mod tests {
             named(Part::Network, "m1")
         );
         assert!(WriteTime::split(&[MemberTimes::default()], 1).is_none());
+    }
+
+    #[test]
+    fn stall_of_the_disks_during_one_members_write_is_not_the_network() {
+        // Each member has ten writes. One of the leader's waits 300 ms for the peers.
+        let members = |followers_disk| {
+            [0, 1, 2].map(|index| MemberTimes {
+                is_voter: true,
+                is_leader: index == 0,
+                writes: 10.0,
+                of_write: [0.0, 0.001, if index == 0 { 0.03 } else { 0.0 }, 0.0, 0.0],
+                disk: if index == 0 { 0.001 } else { followers_disk },
+                ..MemberTimes::default()
+            })
+        };
+        for (followers_disk, part) in [(0.011, Part::QuorumDisks), (0.001, Part::Network)] {
+            let time = WriteTime::split(&members(followers_disk), 2).unwrap();
+            assert_eq!(time.largest_part, part);
+            assert!(
+                (time.part_seconds[&part] - 0.01).abs() < 1e-9,
+                "{:?}",
+                time.part_seconds
+            );
+        }
     }
 }
