@@ -336,8 +336,8 @@ impl Contact {
         });
         let fences = state.fences.iter().map(|fence| {
             format!(
-                "fence {:x} on {} since revision {}",
-                fence.destination_id,
+                "fence for cluster {} on {} since revision {}",
+                ClusterIdPrefix::of(fence.destination_id),
                 keys(&fence.prefixes),
                 fence.revision
             )

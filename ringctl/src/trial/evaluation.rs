@@ -215,7 +215,7 @@ impl<'a> Inputs<'a> {
             advised: MemberLimits::new(self.settings, advised_budget(store.state.keys().bytes() as u64)),
             imitated,
         };
-        let mut progress = Progress::of("replaying", last - first);
+        let mut progress = Progress::of("applying", last - first);
         log::for_each(self.segments, terms, first + 1..=last, |entry| {
             progress.advance(1);
             let applied = applier.apply(&mut store, entry, &mut replay);

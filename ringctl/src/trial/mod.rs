@@ -242,7 +242,7 @@ impl Trial {
             member: EtcdMember::new(directory.owner.node_id, &status.version),
             may_have_early_index: EARLY_INDEX_VERSIONS.contains(&status.version.as_str()),
         };
-        stderr_line!("Replaying and comparing");
+        stderr_line!("Applying and comparing");
         let evaluation = inputs.evaluate(log)?;
         let kept = target.zip(times).map_or(Ok(()), |(target, times)| {
             let Ok(replay) = &evaluation.replay else {

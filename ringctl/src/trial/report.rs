@@ -20,7 +20,7 @@ const UNPROVEN: [&str; 6] = [
     "latency, throughput and CPU time, which `ringctl replay` measures after --keep",
     "refusals for overload or a lack of space",
     "failover, and changes of the membership",
-    "when leases expire: the replay follows etcd's revocations",
+    "when leases expire: the trial follows etcd's revocations",
 ];
 const METADATA: [&str; 4] = ["leases", "users", "roles", "alarms"];
 

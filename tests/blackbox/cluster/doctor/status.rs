@@ -141,11 +141,15 @@ fn learner_finds_the_cluster_and_does_not_count_for_the_margin() {
 fn features_fences_and_the_source_of_a_standby_are_shown() {
     for (action, prefixes, expected) in [
         (Action::Follow, vec![], "follows all keys of abc"),
-        (Action::Fence, vec![], "Role fenced; fence abc0000000000000 on all keys"),
+        (
+            Action::Fence,
+            vec![],
+            "Role fenced; fence for cluster abc0000... on all keys",
+        ),
         (
             Action::Fence,
             vec!["/a/".into()],
-            "Role open; fence abc0000000000000 on /a/",
+            "Role open; fence for cluster abc0000... on /a/",
         ),
     ] {
         let cluster = start(&[RINGD; 3], &[]);
@@ -161,9 +165,10 @@ fn features_fences_and_the_source_of_a_standby_are_shown() {
         let _: StandbyChangeResponse = cluster.members[0].call("/ringdpb.Admin/StandbyChange", &request);
         ringctl.prints("status", 0, &[expected]);
         match (action, is_whole) {
-            (Action::Fence, true) => {
-                drop(ringctl.finds(&["CRITICAL The cluster is fenced", "fence abc0000000000000 on all keys"]))
-            }
+            (Action::Fence, true) => drop(ringctl.finds(&[
+                "CRITICAL The cluster is fenced",
+                "fence for cluster abc0000... on all keys",
+            ])),
             (Action::Fence, false) => ringctl.finds_nothing(),
             _ => drop(ringctl.finds(&["The initial copy is incomplete"])),
         }
