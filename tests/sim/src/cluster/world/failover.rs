@@ -101,6 +101,7 @@ impl SimulatedCluster {
                 let drained_us = self.now_us + NetworkConditions::healthy().delay_us.end;
                 while self.network.next_due().is_some_and(|due_us| due_us <= drained_us) {
                     self.step()?;
+                    self.heal_due_faults()?;
                 }
                 followers.iter().for_each(|id| self.report_gone(*id, leader));
             }
