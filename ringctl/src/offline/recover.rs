@@ -12,6 +12,7 @@ use ringd_log_core::boot::database::has_files_of_ringd;
 use ringd_log_core::boot::directory::snap_directory;
 use ringd_state_machine::state_table::Operation;
 use std::error::Error;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -84,7 +85,15 @@ fn ask(data: &Path, name: &str) -> io::Result<PathBuf> {
     let member = data.join("member");
     take_refusal(&member)?;
     let request = member.join(name);
-    fs::write(&request, "")?;
+    if request.try_exists()? {
+        fs::remove_file(&request)?;
+    }
+    let file = fs::File::create_new(&request)?;
+    // The member writes to the request, and usually runs as another user than its operator.
+    if file.metadata()?.uid() == 0 {
+        fchown(&file, Some(fs::metadata(&member)?.uid()), None)?;
+    }
+    file.sync_all()?;
     fs::File::open(member)?.sync_all()?;
     Ok(request)
 }

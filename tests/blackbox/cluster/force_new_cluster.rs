@@ -1,6 +1,7 @@
 //! Recovery from permanent quorum loss with `--force-new-cluster` and `ringctl recover`.
 
 use ringd_proto::etcdserverpb as pb;
+use std::os::unix::fs::{MetadataExt, chown};
 
 use support::{
     block_on,
@@ -233,4 +234,21 @@ fn request_to_recover_ends_with_the_first_process_that_sees_it() {
     (cluster.members[1..].iter_mut()).for_each(|member| member.spawn().expect("it starts"));
     cluster.wait();
     assert_eq!(member_count(&cluster.members[0]), 3);
+}
+
+#[test]
+fn request_of_root_belongs_to_the_members_user() {
+    const USER: u32 = 65534;
+    let mut member = Server::start(Program::Ringd, &[]);
+    member.stop();
+    let folder = member.data_directory().join("member");
+    if chown(&folder, Some(USER), None).is_err() {
+        return support::skipped("permission to give a file to another user");
+    }
+    // The second request replaces the first.
+    for _ in 0..2 {
+        recover(&member, &[]).expect(0, &["The member is stopped"]);
+        let request = std::fs::metadata(folder.join("recovery-forced")).expect("a request");
+        assert_eq!((request.uid(), request.len()), (USER, 0));
+    }
 }
