@@ -73,6 +73,13 @@ impl Site {
         {
             if !self[host].list.is_empty() {
                 self.start(host);
+                continue;
+            }
+            // That host has never existed, so a list is wrong. A roll corrects only the lists of the hosts in use.
+            for unused in OWN.skip(self.size) {
+                if self[unused].is_supervised() && self[unused].list.contains(&host) {
+                    self.relist(unused, unused);
+                }
             }
         }
     }

@@ -7,8 +7,8 @@ use crate::load::{LONG_TTL_S, request};
 use crate::model::Op;
 use raft::eraftpb::{Entry, MessageType};
 use ringd_log_core::mailbox::messages::Request;
-use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 /// Rounds of recovery from NOSPACE. Three are needed; the others allow for requests lost to a late disk fault.
 const RECOVERY_ROUNDS: u32 = 6;
@@ -106,13 +106,15 @@ impl SimulatedCluster {
     }
 
     fn check_alarm_proposals(&mut self) -> Result<(), String> {
+        // The empty request only lists the alarms. A leader proposes it as an entry without an effect.
+        let changes_alarms = |request: &AlarmRequest| *request != AlarmRequest::default();
         for (id, request) in std::mem::take(&mut self.alarm_proposals) {
-            if self.ledger.op(id).is_none() {
+            if self.ledger.op(id).is_none() && changes_alarms(&request) {
                 self.alarms.check_proposal(id, &request)?;
             }
         }
         for (id, request) in self.ledger.take_alarm_requests() {
-            if self.ledger.op(id).is_none() {
+            if self.ledger.op(id).is_none() && changes_alarms(&request) {
                 self.alarms.check_proposal(id, &request)?;
                 let is_raise = request.action == AlarmAction::Activate as i32;
                 self.report.alarms_raised += u64::from(is_raise);
