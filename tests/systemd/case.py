@@ -11,6 +11,7 @@ from machine import LAB, MACHINES, PACKAGE, TARGET, Machine, wait_until
 
 LOGS = TARGET / "tmp/systemd-logs"
 M1, M2, M3 = MACHINES
+BACKUP_URL = "/var/lib/ringd-backup"
 
 
 def save_logs(name: str) -> None:
@@ -81,6 +82,6 @@ class ClusterTest(unittest.TestCase):
     def revision(self) -> int:
         return int(self.client.call(M1, "kv/range", key="AA==")["header"]["revision"])
 
-    def await_backup(self) -> str:
+    def await_backup(self, url: str = BACKUP_URL) -> str:
         """Waits until the backup has the cluster's current revision, and returns its timelines."""
-        return self.await_output(M1, "ringctl backup verify /var/lib/ringd-backup", f" to {self.revision()} ")
+        return self.await_output(M1, f"ringctl backup verify {url}", f" to {self.revision()} ")

@@ -6,10 +6,11 @@ import subprocess
 from pathlib import Path
 
 import pages
-from case import M1, M2, M3, ClusterTest
+from case import BACKUP_URL, M1, M2, M3, ClusterTest
 from machine import MACHINES, PACKAGE, Machine
 
 PAGE = "operating/upgrades.md"
+NEW_URL = "/var/lib/ringd-backup/0.5.0"
 
 
 def version_of(package: Path) -> str:
@@ -25,13 +26,13 @@ class Upgrade(ClusterTest):
         """Checks the version of the unit's running process, which need not be that of the installed file."""
         self.assertIn(version, machine.run(f"/proc/{machine.unit(unit, 'MainPID')}/exe {argument}"), unit)
 
-    def change_version(self, package: Path, *blocks: str) -> None:
+    def change_version(self, package: Path, backup_url: str, *blocks: str) -> None:
         version = version_of(package)
         with self.client.writing():
             for machine in MACHINES:
                 shutil.copy(package, machine.root / "root")
                 settings = machine.run("cat /etc/default/ringd")
-                machine.run(f"PACKAGE=./{package.name}")
+                machine.run(f"PACKAGE=./{package.name} NEW_URL={backup_url}")
                 for block in blocks:
                     machine.run(block)
                 self.assertEqual(machine.run("cat /etc/default/ringd"), settings)
@@ -40,7 +41,7 @@ class Upgrade(ClusterTest):
                 self.client.await_writes()
         self.assertEqual(self.client.failed, [])
         self.assert_healthy()
-        self.await_backup()
+        self.await_backup(backup_url)
         self.assert_runs(M1, "ringd-backup", "version", version)
         for machine in MACHINES:
             self.assertEqual(machine.unit("ringd-backup", "ActiveState") == "active", machine is M1)
@@ -49,8 +50,8 @@ class Upgrade(ClusterTest):
         self.assertNotEqual(version_of(PACKAGE), version_of(self.package()))
         snapshot, install, wait = pages.blocks(PAGE, "Upgrade")
         M1.run(snapshot)
-        self.change_version(PACKAGE, install, wait)
-        self.change_version(self.package(), *pages.blocks(PAGE, "Roll back"))
+        self.change_version(PACKAGE, BACKUP_URL, install, wait)
+        self.change_version(self.package(), NEW_URL, *pages.blocks(PAGE, "Roll back"))
 
     def test_upgrade_without_a_quorum_ends_and_the_member_becomes_ready_later(self) -> None:
         self.client.put()
@@ -63,6 +64,6 @@ class Upgrade(ClusterTest):
             machine.run("systemctl start ringd")
         self.assert_healthy()
         self.assert_runs(M1, "ringd", "--version", version_of(PACKAGE))
-        M1.run(f"PACKAGE=./{self.package().name}")
+        M1.run(f"PACKAGE=./{self.package().name} NEW_URL={NEW_URL}-again")
         for block in pages.blocks(PAGE, "Roll back"):
             M1.run(block)
