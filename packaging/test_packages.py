@@ -342,7 +342,7 @@ class Packages(unittest.TestCase):
         need("skopeo", "umoci", "runc")
         image = self.package(f"etcd-v*[0-9]{variant}-image-{PLATFORM}.tar")
         version = re.split("-v?", image.name)[1]
-        for tag in (f"{version}-3{variant}", f"v{version}{variant}"):
+        for tag in (f"{version}-4{variant}", f"v{version}{variant}"):
             run("skopeo", "inspect", f"docker-archive:{image}:ringd.invalid/etcd:{tag}")
             config = json.loads(run("skopeo", "inspect", "--config", f"oci-archive:{image}:{tag}"))["config"]
             self.assertNotIn("Entrypoint", config)
