@@ -59,7 +59,8 @@ fn serve_load(cluster: &mut Cluster, leader: usize) {
     block_on(cluster.settle());
     let compacted = revision - 5;
     cluster.members[leader].compact(compacted);
-    // A compaction's own hash is reported with the previous compact revision.
+    // A compaction's own hash is reported with the previous compact revision, as is any hash before it is applied.
+    block_on(cluster.settle());
     let stored = |member: &Server| Some(member.hash(compacted)).filter(|found| found.1 < compacted);
     wait::until("all members have hashed the compaction", || {
         cluster.members.iter().all(|member| stored(member).is_some())
