@@ -27,6 +27,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest import mock
 
+from etcd_layout import IMAGE_REVISION
+
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 ETCDCTL = TARGET / "reference/etcdctl"
@@ -342,7 +344,7 @@ class Packages(unittest.TestCase):
         need("skopeo", "umoci", "runc")
         image = self.package(f"etcd-v*[0-9]{variant}-image-{PLATFORM}.tar")
         version = re.split("-v?", image.name)[1]
-        for tag in (f"{version}-4{variant}", f"v{version}{variant}"):
+        for tag in (f"{version}-{IMAGE_REVISION}{variant}", f"v{version}{variant}"):
             run("skopeo", "inspect", f"docker-archive:{image}:ringd.invalid/etcd:{tag}")
             config = json.loads(run("skopeo", "inspect", "--config", f"oci-archive:{image}:{tag}"))["config"]
             self.assertNotIn("Entrypoint", config)
