@@ -8,16 +8,14 @@ import random
 import signal
 from xml.etree import ElementTree
 
-from .endurance import faults, journal
-from .endurance.command import publish, render
+from .endurance import faults, journal, plot
+from .endurance.command import render
 from .endurance.comparison import fingerprint
 from .endurance.journal import Record
 from .endurance.process import Supervised
-from .endurance.verdicts import COPIES, MIB, PLOT_PATH, PROCESSES, Results, passage
+from .endurance.verdicts import COPIES, MIB, PROCESSES, Results, report
 from .machine import Failure
 from .test_support import InDirectory
-
-BEGIN, END = "<!-- endurance: written by scripts/bench endurance -->", "<!-- end of endurance -->"
 
 
 def healthy_run(seconds: int = 3600) -> Results:
@@ -45,7 +43,7 @@ class Endurance(InDirectory):
         lines = "".join(json.dumps(record) + "\n" for record in records)
         (self.folder / journal.FILE_NAME).write_text(lines + '{"kind": "sam')
         with contextlib.redirect_stdout(io.StringIO()):
-            return render(self.folder, publishes=False)
+            return render(self.folder)
 
     def test_warm_up_and_sawtooth_pass(self) -> None:
         self.assertEqual(self.exit_code(healthy_run().records), 0)
@@ -57,7 +55,7 @@ class Endurance(InDirectory):
                 sample["processes"]["m1"][resource] += per_minute * sample["time"] / 60
             self.assertEqual([(each.process, each.resource) for each in results.growing()], [("m1", resource)])
             self.assertEqual(self.exit_code(results.records), 1)
-            self.assertIn(f"except m1's {resource}", passage(results).replace("\n", " "))
+            self.assertIn(f"FAILED: {resource} of m1 grew", report(results))
 
     def test_planted_difference_fails(self) -> None:
         for name, field in (("m3", "hash"), ("standby", "sha256"), ("restored", "sha256")):
@@ -85,7 +83,7 @@ class Endurance(InDirectory):
 
     def test_slow_windows_are_counted_by_their_fault(self) -> None:
         results = healthy_run()
-        text = " ".join(passage(results).split())
+        text = " ".join(report(results).split())
         self.assertIn("In 60 of 360 windows it was above 1 s, and up to 2.0 s: all with a member frozen", text)
         results.of("fault")[0]["name"] = "kill"
         results.of("window")[4]["p99_us"] = 3_000_000
@@ -129,21 +127,6 @@ class Endurance(InDirectory):
         self.assertRaisesRegex(Failure, "exited by itself", process.supervise)
         self.assertIsNotNone(process.sample())
 
-    def test_publish_replaces_only_its_passage(self) -> None:
-        document = self.folder / "PERF.md"
-        document.write_text(f"before\n{BEGIN}\nstale\n{END}\nafter\n")
-        results = healthy_run()
-        publish(results, self.folder)
-        self.assertEqual(document.read_text(), f"before\n{BEGIN}\n\n{passage(results)}\n\n{END}\nafter\n")
-        self.assertLessEqual(len(passage(results).split()), 150)
-        self.assertEqual(len(ElementTree.parse(self.folder / PLOT_PATH).findall("*/{*}polyline")), 3 * len(PROCESSES))
-
-    def test_passage_admits_a_busy_machine(self) -> None:
-        results = healthy_run()
-        self.assertNotIn("Other", passage(results))
-        results.start["machine"]["load_at_start"] = 2.0
-        self.assertIn("Other work shared the cores", " ".join(passage(results).split()))
-
-    def test_short_or_failed_run_is_not_published(self) -> None:
-        for results in (healthy_run(300), Results(healthy_run().records[:-1])):
-            self.assertRaisesRegex(Failure, "cannot be published", publish, results, self.folder)
+    def test_plot_has_a_line_for_each_process_and_resource(self) -> None:
+        image = ElementTree.fromstring(plot.svg(healthy_run()))
+        self.assertEqual(len(image.findall("*/{*}polyline")), 3 * len(PROCESSES))

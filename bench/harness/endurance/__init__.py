@@ -6,6 +6,6 @@ deployment  the members, the backup, the standby cluster and its replicator
 faults      the seeded plan, and each fault with its recovery
 comparison  whether all copies of the data are equal at the end
 run         the course of a run
-verdicts    from the journal to verdicts and the text for PERF.md
+verdicts    from the journal to verdicts
 plot        the SVG
 """

@@ -21,7 +21,6 @@ from pathlib import Path
 from .. import options
 from ..machine import ROOT, TARGET, Failure, results_folder
 from ..options import Option
-from ..regions import replaced
 from . import journal, plot, verdicts
 from .run import measure
 
@@ -35,13 +34,12 @@ OPTIONS = (
     options.program("--load", "a build of tests/k8s/endurance"),
     Option("--out", None, "for samples, logs and plot (target/endurance/TIME)", type=Path, metavar="DIR"),
     Option("--render", None, "judge and plot an earlier run instead", type=Path, metavar="DIR"),
-    Option("--publish", False, "write PERF.md's passage and its plot"),
 )
 
 
 def run(arguments: argparse.Namespace) -> int:
     if arguments.render:
-        return render(arguments.render, arguments.publish)
+        return render(arguments.render)
     for program in (arguments.ringd, arguments.ringctl, arguments.load or "go", "openssl", "iptables", "ss"):
         if not shutil.which(program):
             raise Failure(f"{program} is missing; see --help")
@@ -55,31 +53,18 @@ def run(arguments: argparse.Namespace) -> int:
         arguments.load = directory / "endurance-load"
         subprocess.run([ROOT / "tests/k8s/go.sh", "build", "-o", arguments.load, "./endurance"], check=True)
     measure(arguments, folder, directory)
-    status = render(folder, arguments.publish)
+    status = render(folder)
     # The data of a failed run is evidence.
     if status == 0:
         shutil.rmtree(directory)
     return status
 
 
-def render(folder: Path, publishes: bool) -> int:
+def render(folder: Path) -> int:
     records = journal.read(folder) if (folder / journal.FILE_NAME).exists() else []
     if not any(record["kind"] == "start" for record in records):
         raise Failure(f"{folder} has no samples of a run")
     results = verdicts.Results(records)
     (folder / "endurance.svg").write_text(plot.svg(results))
     print(verdicts.report(results))
-    if publishes:
-        publish(results, ROOT)
     return int(bool(results.failures() or results.growing()))
-
-
-def publish(results: verdicts.Results, root: Path) -> None:
-    """A resource that grew is published as such."""
-    if results.failures() or not results.is_long_enough:
-        raise Failure("a run that failed, or is too short to judge, cannot be published")
-    document = replaced((root / "PERF.md").read_text(), "endurance", endurance=verdicts.passage(results))
-    image = root / verdicts.PLOT_PATH
-    image.parent.mkdir(parents=True, exist_ok=True)
-    image.write_text(plot.svg(results))
-    (root / "PERF.md").write_text(document)

@@ -1,9 +1,8 @@
-"""From a run's journal to its verdicts, and to the passage of PERF.md."""
+"""From a run's journal to its verdicts."""
 
 import collections
 import math
 import statistics
-import textwrap
 from dataclasses import dataclass
 
 from .deployment import MEMBERS
@@ -23,7 +22,6 @@ SLOW_P99_SECONDS = 1
 # These faults leave a member's client connection open, so the client's round robin keeps choosing that member.
 SILENT_FAULTS = ("freeze", "partition")
 SILENT, CALM = "with a member frozen or cut off", "between faults"
-PLOT_PATH = "docs/images/endurance.svg"
 
 Span = tuple[float, float]
 
@@ -97,12 +95,12 @@ class Results:
         windows = self.of("window")
         slow = [window for window in windows if window["p99_us"] > SLOW_P99_SECONDS * 1e6]
         if not slow:
-            return f"No {WINDOW_SECONDS}-second window had a p99 above {SLOW_P99_SECONDS}\N{NO-BREAK SPACE}s."
+            return f"No {WINDOW_SECONDS}-second window had a p99 above {SLOW_P99_SECONDS} s."
         counts = collections.Counter(map(self.circumstance, slow))
         causes = ", ".join(f"{'all' if count == len(slow) else count} {cause}" for cause, count in counts.most_common())
         text = (
-            f"In {len(slow)} of {len(windows)} windows it was above {SLOW_P99_SECONDS}\N{NO-BREAK SPACE}s, and up to "
-            f"{max(window['p99_us'] for window in slow) / 1e6:.1f}\N{NO-BREAK SPACE}s: {causes}."
+            f"In {len(slow)} of {len(windows)} windows it was above {SLOW_P99_SECONDS} s, and up to "
+            f"{max(window['p99_us'] for window in slow) / 1e6:.1f} s: {causes}."
         )
         if SILENT in counts:
             text += (
@@ -148,10 +146,6 @@ def p99_milliseconds(windows: list[Record]) -> float:
     return latencies[len(latencies) * 99 // 100] / 1000
 
 
-def grouped(number: int) -> str:
-    return f"{number:,}".replace(",", "\N{NO-BREAK SPACE}")
-
-
 def report(results: Results) -> str:
     spans = " → ".join(f"{begin / 60:.0f} to {end / 60:.0f}" for begin, end in results.spans)
     rows = [["process", *SLACK], *([name, *(str(results.trend(name, each)) for each in SLACK)] for name in PROCESSES)]
@@ -170,24 +164,3 @@ def report(results: Results) -> str:
     failures = results.failures() + [f"{each.resource} of {each.process} grew: {each}" for each in results.growing()]
     passed = "passed: no acknowledged write is lost, and the members, the standby cluster and the backup are equal"
     return "\n".join(lines + ([f"FAILED: {failure}" for failure in failures] or [passed]))
-
-
-def passage(results: Results) -> str:
-    """For a run without `failures`."""
-    growing = ", ".join(f"{each.process}'s {each.resource} ({each})" for each in results.growing())
-    failed_percent = 100 * results.total("window", "failed") / results.total("window", "calls")
-    text = (
-        f"In `scripts/bench endurance`, three members with every feature on served {grouped(results.start['nodes'])} "
-        f"simulated nodes for {results.seconds / 60:.0f} minutes on {results.start['machine']['cores']} shared cores, "
-        f"through {len(results.faults)} faults. {failed_percent:.1f}\N{NO-BREAK SPACE}% of calls failed. None of "
-        f"{grouped(results.total('verified', 'acknowledged'))} acknowledged writes was lost, and the restored backup "
-        "and the standby cluster equalled the members. From the early to the late period, no process's mean memory, "
-        f"disk or descriptors grew more than {100 * GROWTH_MAX:.0f}\N{NO-BREAK SPACE}% plus {SLACK['memory'] // MIB} "
-        f"MiB or {SLACK['descriptors']} descriptors{growing and ', except ' + growing}. "
-        f"The p99 was {results.p99(False)} between faults, and {results.p99(True)} including them. "
-        f"{results.slow_windows()}"
-    )
-    if results.start["machine"]["load_at_start"] > 0.5:
-        text += " Other work shared the cores, so the remaining latencies show only a trend."
-    wrapped = textwrap.fill(text, 120).replace("\N{NO-BREAK SPACE}", " ")
-    return f"{wrapped}\n\n![Memory, disk, file descriptors and p99 over time]({PLOT_PATH})"

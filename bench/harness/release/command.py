@@ -50,7 +50,7 @@ OPTIONS = (
     options.program("--etcd", "etcd 3.6 or newer"),
     options.GO_BENCH,
     *peers.OPTIONS,
-    Option("--three-nodes", plan.THREE.first_nodes, "of the first trials: RINGD,ETCD", QUICK_NODES, type=size_pair),
+    Option("--three-nodes", plan.THREE.first_nodes, "of the first runs: RINGD,ETCD", QUICK_NODES, type=size_pair),
     Option("--rounds", repeatable.ROUNDS, "of a headline", type=options.at_least(1)),
     Option("--seconds", repeatable.SECONDS, "of a headline's round", type=options.at_least(1.0)),
     repeatable.NO_PROBES,

@@ -55,7 +55,7 @@ def excess(harms: Harms, controls: list[Harms]) -> list[str]:
 
 
 def table(results: dict[str, tuple[Harms, Harms]]) -> str:
-    """The table for PERF.md, from each cell's first runs on ringd and on etcd."""
+    """A summary, from each cell's first runs on ringd and on etcd."""
     groups: dict[str, list[tuple[Harms, Harms]]] = {}
     for cell, pair in results.items():
         groups.setdefault(cell.replace("+", "-").split("-")[0], []).append(pair)
