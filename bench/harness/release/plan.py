@@ -159,7 +159,7 @@ WATCHED = replace(
 INCOMPRESSIBLE = replace(objects.CLUSTER, flags=objects.INCOMPRESSIBLE)
 KILLED = clients(Fault(kill_and_restart, ("follower", "own")))
 STORE: dict[str, Workload[Any]] = {"": objects.STORE, "import": objects.IMPORT}
-THREE = Large("three", 3600, 30, 600, 120, (58_000, 2_300))
+THREE = Large("three", 3600, 30, 600, 120, (87_000, 3_400))
 PEER_STEPS = tuple(map(beside_peers, peer_loads.LOADS))
 STEPS: tuple[Short | Large, ...] = (
     first_unsaturated(reads(3, "three members"), reads(1, "one member")),
