@@ -165,7 +165,8 @@ class Restores(InNamespace):
         # As OpenShift's admission would set them.
         install = f"{UPGRADE} --set replicaCount=1,podSecurityContext.fsGroup=1000680000"
         install += " --set containerSecurityContext.runAsUser=1000680000,containerSecurityContext.runAsGroup=0"
-        uninstall = "helm uninstall ringd --wait --cascade foreground"
+        # Helm can return while the StatefulSet is still being deleted, and the chart would then judge by that.
+        uninstall = "helm uninstall ringd --wait --cascade foreground; kubectl wait --for=delete sts/ringd --timeout 5m"
         self.sh(f"{install} --set auth.rbac.create=false")
         self.put()
         self.sh(uninstall)

@@ -83,7 +83,8 @@ class ThreeNodes(unittest.TestCase):
     def try_the_tools_on_etcd(self) -> None:
         node = next(node for node in self.nodes if not is_leader(node))
         shell = manual.find(TRIAL_PAGE, "healthcheck-client.crt")
-        trial = node.start(f"{shell}\n{manual.find(TRIAL_PAGE, '--duration')}".rstrip() + " 2>trial.log")
+        command = manual.find(TRIAL_PAGE, "--duration 10m\n").rstrip()
+        trial = node.start(f"{shell}\n{command} 2>trial.log")
         hint = "grep -o 'kill -USR1 [0-9]*' trial.log"
         wait("the trial collects the WAL", lambda: trial.poll() is not None or node.sh(hint))
 
