@@ -44,6 +44,12 @@ impl LogCore {
         self.storage.checkpoints().store()
     }
 
+    /// The bytes of the page file that slow readers have added, and that the quota omits.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn added_by_readers(&self) -> u64 {
+        self.storage.checkpoints().added_by_readers()
+    }
+
     /// Whether the page file still holds records that a compaction removed.
     pub fn has_removed(&self) -> bool {
         self.storage.checkpoints().has_removed(&self.cx.state)

@@ -384,6 +384,10 @@ impl SimulatedWatchers {
         let Some((view, addresses)) = self.loading.take() else {
             return Ok(());
         };
+        // As on a serve core, the watches of an expired view try again with a newer one.
+        if view.pages.is_expired() {
+            return Ok(());
+        }
         addresses
             .iter()
             .try_for_each(|address| load_page(disk, &view.pages, &mut self.cache, address))

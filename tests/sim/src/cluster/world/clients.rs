@@ -205,7 +205,8 @@ impl SimulatedCluster {
         let delta = deltas::encode(core, &target.disk, &payload, has_other_base);
         self.report.unused_deltas += u64::from(delta.is_some() && !core.raft_status().uses_deltas());
         let quota = target.boot.options.quota_bytes;
-        let charged_size = core.pages().size().saturating_sub(core.pages().totals.padding_bytes);
+        let uncharged = core.pages().totals.padding_bytes + core.added_by_readers();
+        let charged_size = core.pages().size().saturating_sub(uncharged);
         if op.uses_quota() && quota.is_some_and(|quota| charged_size >= quota) {
             self.standalone.above_quota.insert(token);
         }
