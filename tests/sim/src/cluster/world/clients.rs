@@ -117,7 +117,12 @@ impl SimulatedCluster {
 
     fn send_random_request(&mut self, at: usize) -> Result<(), String> {
         let is_target = |id: &u64| self.load_target.is_none_or(|target| target == *id);
-        let up: Vec<u64> = self.up().filter(is_target).collect();
+        // Quotas keep the older member out, so clients that stayed there would show no recovery from the faults.
+        let is_kept_out = |id: &u64| {
+            let has_quotas = !self.ledger.model().quotas().limits.is_empty();
+            *id == self.plan.older_member && has_quotas && self.now_us >= self.nemesis.ends_us
+        };
+        let up: Vec<u64> = self.up().filter(|id| is_target(id) && !is_kept_out(id)).collect();
         if up.is_empty() {
             return Ok(());
         }
