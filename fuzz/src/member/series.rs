@@ -267,7 +267,9 @@ fn compact_revision(server: &Server, token: &str) -> Option<i64> {
 /// The responses that a replay must preserve, without their headers. Leases expire, so keys are read at `revision`.
 fn state(server: &Server, revision: i64) -> [(Method, Option<Vec<u8>>); 6] {
     let token = log_in(server, b"root").unwrap_or_default();
-    let all_keys = [delimited(1, b"\0"), delimited(2, b"\0"), integer(4, revision as u64)].concat();
+    // The reads are serializable, because a standby cluster refuses others while it is stale, as after a restart.
+    let range = [delimited(1, b"\0"), delimited(2, b"\0")].concat();
+    let all_keys = [range, integer(4, revision as u64), integer(7, 1)].concat();
     // As in etcd, the hash of the compact revision depends on whether this process has hashed that compaction yet. But
     // no history is left then, so the keys and values themselves are compared.
     let contents = match compact_revision(server, &token) == Some(revision) {
