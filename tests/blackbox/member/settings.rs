@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use support::exited::ProcessOutput;
 use support::ports::ReservedPort;
 use support::server::{Program, bound_to_this_thread};
+use support::wait;
 use tempfile::TempDir;
 
 /// Time limit for startup or shutdown.
@@ -265,7 +266,15 @@ fn starts_with_unix_sockets_and_relative_paths() {
         running
     };
     let response = |socket: &str, path| get(UnixStream::connect(sandbox.path(socket)).expect("it listens"), path);
+    // Another thread writes the log, so a line may come after the notification.
+    let await_startups = |count: usize| {
+        wait::until("the log has each startup", || {
+            let log = std::fs::read_to_string(sandbox.path("logs/ringd.log")).expect("a log");
+            log.matches("ready to serve client requests").count() == count
+        })
+    };
     let running = start();
+    await_startups(1);
     assert!(response("client.sock", "/health").contains(r#""health":"true""#));
     assert!(response("peer.sock", "/members").contains(r#""peerURLs":["unix://peer.sock"]"#));
     assert!(has_segments(&sandbox.path("ww")));
@@ -274,8 +283,7 @@ fn starts_with_unix_sockets_and_relative_paths() {
     assert!(sandbox.path("client.sock").exists());
     let running = start();
     assert!(response("client.sock", "/health").contains(r#""health":"true""#));
-    let log = std::fs::read_to_string(sandbox.path("logs/ringd.log")).expect("a log");
-    assert_eq!(log.matches("ready to serve client requests").count(), 2, "{log}");
+    await_startups(2);
     drop(running);
 }
 
