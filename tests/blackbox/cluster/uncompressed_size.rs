@@ -84,6 +84,8 @@ fn metric_follows_history_restarts_compactions_and_imports() {
     server.kill_and_restart();
     assert_close(&server, "crash");
     server.compact(revision);
+    // A checkpoint that began during the removal still has the records. This write makes the snapshot need a later one.
+    server.put("after", "the compaction");
     assert_close(&server, "compaction");
     server.with_channel(async |channel| channel.defragment().await);
     assert_close(&server, "defragmentation");
