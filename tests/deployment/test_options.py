@@ -85,7 +85,7 @@ class Options(unittest.TestCase):
             snapshot = {"enabled": True, "existingClaim": "saved", "snapshotFilename": "a b.db"}
             second.apply(**values, startFromSnapshot=snapshot)
             self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
-            self.assertRegex(second[0].ringctl("get", "key", "-wjson"), r'"revision":\d{16}')
+            self.assertRegex(second[0].ringctl("get", "key", "-wjson"), r'"revision":\d{13,14}\b')
 
     def test_member_rejoins_a_release_that_has_a_password_and_no_tls(self) -> None:
         with Node() as node:

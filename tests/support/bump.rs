@@ -3,6 +3,7 @@
 use super::cli::{CliProgram, ringctl_path};
 use super::exited::ProcessOutput;
 use super::server::{Program, Server, tool};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -12,13 +13,17 @@ pub const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 /// Restores `file` as etcdutl does, with the tool that belongs to the server's program. `cluster` is the
 /// `--initial-cluster`; `None` for a single-node server.
 pub fn restore(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) {
-    let keeps = server.program() == Program::Ringd && !flags.contains(&"--mark-compacted");
-    let flags = Vec::from_iter(flags.iter().copied().chain(keeps.then_some("--keep-revisions")));
-    restore_with_only(server, file, cluster, &flags);
+    let mut command = restore_command(server, file, cluster, flags);
+    command.arg0("etcdutl");
+    ProcessOutput::of(command).expect(0, &[]);
 }
 
 /// Like [`restore`], but with the tool's own default for the revision.
 pub fn restore_with_only(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) {
+    ProcessOutput::of(restore_command(server, file, cluster, flags)).expect(0, &[]);
+}
+
+fn restore_command(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) -> Command {
     let mut command = match server.program() {
         Program::Ringd => Command::new(ringctl_path()),
         _ => Command::new(tool("reference/etcdutl")),
@@ -28,7 +33,7 @@ pub fn restore_with_only(server: &Server, file: &Path, cluster: Option<&str>, fl
     command.arg("--data-dir").arg(server.data_directory());
     command.args(["--name", server.name(), "--initial-advertise-peer-urls", &own_url]);
     command.args(["--initial-cluster", cluster.unwrap_or("default=http://127.0.0.1:2380")]);
-    ProcessOutput::of(command).expect(0, &[]);
+    command
 }
 
 /// Saves a backup of the server to `file`.

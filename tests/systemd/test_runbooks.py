@@ -99,7 +99,7 @@ class Restore(ClusterTest):
         for machine in MACHINES:
             machine.run(f"NAME={machine.name} PEER_URL={peer_url(machine)} MEMBERS={members} TOKEN=restored\n{restore}")
         [status] = pages.blocks(RESTORE, "Verification")
-        self.assertRegex(self.await_output(M1, status, "3 of 3 voters healthy"), r"revision \d{16}")
+        self.assertRegex(self.await_output(M1, status, "3 of 3 voters healthy"), r"revision \d{13,14}\b")
         self.assert_healthy()
 
     def continue_backup(self, message: str) -> None:

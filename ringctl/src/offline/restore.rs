@@ -14,6 +14,7 @@ use ringd_config::cluster::{InitialCluster, has_log};
 use ringd_config::{ConfigError, input, values};
 use ringd_log_core::boot::backup::{Backup, restore};
 use ringd_log_core::budget::offline_compression;
+use ringd_log_core::revision_for_bump;
 use ringd_state_machine::state::backend::EtcdDbImportSummary;
 use ringd_state_machine::state::members::{Member, initial_members};
 use ringd_state_machine::state_table::Operation;
@@ -21,7 +22,7 @@ use std::error::Error;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf, absolute};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -58,7 +59,8 @@ pub(crate) struct Arguments {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     keep_revisions: bool,
-    /// Increase the revision by exactly this amount, like etcdutl; requires --mark-compacted
+    /// Increase the revision by this amount; requires --mark-compacted. Except under the name etcdutl, an amount that
+    /// could stay below a revision that a client has seen gives way to the default
     #[arg(long, value_name = "COUNT")]
     bump_revision: Option<u64>,
     /// Mark the bumped revision as compacted, so that watch clients list again; requires --bump-revision
@@ -133,10 +135,13 @@ fn revision(program: Program, arguments: &Arguments) -> Result<RestoredRevision,
     if bump > 0 && arguments.keep_revisions {
         return Err(BadFlags("--bump-revision contradicts --keep-revisions".to_string()));
     }
-    if program == Program::Ringctl && arguments.bump_revision.is_none() && !arguments.keep_revisions {
-        return Ok(RestoredRevision::AboveSeen);
-    }
     let bump = i64::try_from(bump).map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
+    if program == Program::Ringctl && !arguments.keep_revisions {
+        return Ok(revision_for_bump(
+            bump,
+            SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+        ));
+    }
     Ok(RestoredRevision::BumpedBy(bump))
 }
 
@@ -189,15 +194,10 @@ fn report(backup: &Backup, data: &Path, restored: &EtcdDbImportSummary) {
             "The cluster will continue at a higher revision, so that clients which watch list their keys again."
         );
     }
-    if is_raised && backup.initial_members.len() > 1 {
+    if backup.initial_members.len() > 1 && (is_raised || restored.has_quotas) {
         stderr_line!(
-            "Restore the other members in the same way. One that is restored by etcdutl, by an older ringctl or with \
-             other flags for the revision is refused with `cluster ID mismatch`."
-        );
-    } else if restored.has_quotas && backup.initial_members.len() > 1 {
-        stderr_line!(
-            "The backup has quotas by prefix: restore the other members with this release of ringctl too. One that is \
-             restored by etcdutl or an older ringctl is refused with `cluster ID mismatch`."
+            "Restore the other members from the same file, with ringctl and the same flags for the revision. Any other \
+             member is refused with `cluster ID mismatch` or `lineage mismatch`."
         );
     }
 }

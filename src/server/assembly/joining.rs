@@ -4,12 +4,14 @@
 use super::requests;
 use super::shared::Assembly;
 use crate::{ServerError, bootstrap};
+use ringd_config::assembly::RestoredRevision;
 use ringd_conversion::backup_hash;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::assembly::plan::JoiningStep;
 use ringd_log_core::assembly::presence::{JoiningMember, Presence};
 use ringd_log_core::boot::{BootOptions, backup};
 use ringd_log_core::consensus::replica::Identity;
+use ringd_log_core::revision_for_bump;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::members::Member;
 use std::time::Duration;
@@ -114,8 +116,11 @@ fn create_cluster(
     voters: Vec<Member>,
     id: u64,
 ) -> Result<Identity, CreateClusterError> {
-    let snapshot = assembly.config.bootstrap.initial_contents.snapshot.as_ref();
-    if let Some(snapshot) = snapshot {
+    let mut snapshot = assembly.config.bootstrap.initial_contents.snapshot.clone();
+    if let Some(snapshot) = &mut snapshot {
+        if let RestoredRevision::BumpedBy(amount @ 1..) = snapshot.revision {
+            snapshot.revision = revision_for_bump(amount, boot.options.started_at);
+        }
         let path = snapshot.path.display();
         tracing::info!(%path, "restoring the initial snapshot");
         let has_hash = backup_hash::check(&snapshot.path, |_| drop::<u64>);
@@ -124,7 +129,7 @@ fn create_cluster(
         }
     }
     let mut disk = OsFileSystem.concurrent_disk()?;
-    Ok(backup::bootstrap(&mut disk, boot, voters, id, snapshot)?)
+    Ok(backup::bootstrap(&mut disk, boot, voters, id, snapshot.as_ref())?)
 }
 
 fn logged(identity: Identity, message: &str) -> Identity {

@@ -187,7 +187,7 @@ fn assert_continues_above(member: &Server, seen: i64) -> i64 {
         "{old:?}"
     );
     let revision = member.put("a", "after the restore");
-    assert!(seen < revision && revision < 1 << 53, "{revision}");
+    assert!(seen < revision && revision < 10i64.pow(14), "{revision}");
     revision
 }
 

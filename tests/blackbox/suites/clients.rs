@@ -1,4 +1,4 @@
-//! Runs Python and Node.js clients against the server under test, each through a script or its own test suite.
+//! Runs Python, Node.js and Lua clients against the server under test, each through a script or its own test suite.
 
 use std::process::Command;
 use support::server::{Program, Server, tool};
@@ -65,6 +65,18 @@ fn patroni_elects_a_leader() {
         &[&script("python/patroni_members.py"), &server.address()],
         &[("PYTHONPATH", &installed("python-clients"))],
     );
+}
+
+#[test]
+fn luajit_compares_and_resumes_by_a_raised_revision() {
+    let has_lua = Command::new("luajit").args(["-l", "cjson", "-e", ""]).output();
+    if !has_lua.is_ok_and(|output| output.status.success()) {
+        return support::skipped("LuaJIT and lua-cjson");
+    }
+    let mut server = start();
+    server.set_overrides(&["--force-new-cluster".to_string()]);
+    server.restart_cleanly();
+    run("luajit", &[&script("lua/revisions.lua"), &server.address()], &[]);
 }
 
 #[test]

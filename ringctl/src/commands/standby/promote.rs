@@ -8,7 +8,8 @@ use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};
-use ringd_log_core::recovery_bump;
+use ringd_config::assembly::RestoredRevision;
+use ringd_log_core::{recovery_bump, revision_for_bump};
 use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::ffi::OsString;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,7 +25,7 @@ pub(crate) struct Promote {
     /// On a source: remove the fence of these prefixes. On a standby: fail unless they are the replicated ones
     #[arg(long)]
     prefix: Vec<OsString>,
-    /// Add this to the revision, instead of raising that above any that a client can have seen
+    /// Add this to the revision, if it exceeds the default: a revision above any that a client can have seen
     #[arg(long)]
     bump_revision: Option<i64>,
     /// Do not ask for confirmation
@@ -70,7 +71,10 @@ impl Promote {
         let alarms = client.maintenance().alarms().await.unwrap_or_default().alarms;
         // The other cluster may have been restored meanwhile, so no fixed amount is enough.
         let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let bump = bump.unwrap_or_else(|| recovery_bump(status.revision, unix_time));
+        let bump = match revision_for_bump(bump.unwrap_or(0), unix_time) {
+            RestoredRevision::BumpedBy(bump) => bump,
+            RestoredRevision::AboveSeen => recovery_bump(status.revision, unix_time),
+        };
         let last = standby::promote(&client, status.state.epoch, bump).await?;
         terminal::write_line(format!(
             "The cluster is open. Its last revision was {last}; it continues at {}, where it is compacted",

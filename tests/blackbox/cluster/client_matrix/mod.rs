@@ -55,6 +55,7 @@ on_ringd! {
     #[ignore = "soak"] serving [Serving] serving;
     #[ignore = "soak"] down [] down;
     #[ignore = "soak"] restarted [Stopping Finishing] restarted;
+    #[ignore = "soak"] restarted_after_a_restore [] restarted;
     #[ignore = "soak"] cut_off [] cut_off;
     #[ignore = "soak"] cut_off_leader [] cut_off_leader;
     #[ignore = "soak"] frozen [] frozen;

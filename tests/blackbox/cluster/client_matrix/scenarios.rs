@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ringd_proto::etcdserverpb as pb;
+use tempfile::NamedTempFile;
 
 use super::run::{OTHER, Run, SUBJECT};
 use crate::corruption::diverge_with;
@@ -12,9 +13,9 @@ use crate::repair::{ONE_SEGMENT, corrupt_wal, metric, overwrite};
 use support::cli::ringctl_path;
 use support::corruption::{KEY_ON_DISK, compare_value, fill, flip_bit};
 use support::exited::ProcessOutput;
-use support::server::Program;
+use support::server::{Program, Server};
 use support::stuck::StuckCoreBug;
-use support::{block_on, etcd, incompressible, users, wait};
+use support::{block_on, bump, etcd, incompressible, users, wait};
 
 const PEERS: [usize; 2] = [0, 1];
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=50"];
@@ -34,15 +35,25 @@ pub fn down(run: &mut Run) {
 }
 
 pub fn restarted(run: &mut Run) {
-    restart(run, OTHER);
+    restart(run.bootstrap(&[]), OTHER);
 }
 
 pub fn restarted_leader(run: &mut Run) {
-    restart(run, SUBJECT);
+    restart(run.bootstrap(&[]), SUBJECT);
+}
+
+/// The watches resume at a raised revision.
+pub fn restarted_after_a_restore(run: &mut Run) {
+    let file = NamedTempFile::new().expect("a file");
+    bump::save(&Server::start(Program::Ringd, &[]), file.path());
+    let snapshot = format!("--initial-snapshot={}", file.path().display());
+    run.bootstrap(&["--initial-cluster-state=auto", &snapshot]);
+    assert!(run.subject().put("raised", "") > 1_000_000_000_000);
+    restart(run, OTHER);
 }
 
 fn restart(run: &mut Run, leader: usize) {
-    run.bootstrap(&[]).connect(leader);
+    run.connect(leader);
     assert!(run.subject().stop().success());
     run.spawn();
     run.hold();

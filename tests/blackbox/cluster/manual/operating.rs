@@ -116,7 +116,7 @@ fn restored_snapshot_has_its_keys_and_a_bumped_revision() {
     let after = &[
         restart,
         KEPT,
-        "etcdctl get kept -w json | grep -E '\"revision\":[0-9]{16}'\n",
+        "etcdctl get kept -w json | grep -E '\"revision\":[0-9]{13,14},'\n",
     ];
     let expected = &["REVISION", "\"revision\":"];
     run_page(

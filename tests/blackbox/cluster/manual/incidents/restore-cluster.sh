@@ -15,6 +15,6 @@ rm -r m3/data/member
 prints "Restored revision $good " step 1
 for n in 1 2 3; do on $n; step 2; done
 for n in 1 2 3; do on $n; step 3; done
-verify '3 of 3 voters healthy' 'revision [0-9]\{16\}'
+verify '3 of 3 voters healthy' 'revision [0-9]\{13,14\}\b'
 eventually has colour yellow
 eventually prints compacted ringctl get colour --rev "$good"
