@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, env, error::Error, fmt::Write, fs, path::PathBu
 
 /// Large, rarely used fields of a log entry are boxed. Every entry is decoded into the same type, which is allocated
 /// and moved per entry, and the allocator is slow above 1 KiB.
-const BOXED: [&str; 10] = [
+const BOXED: [&str; 11] = [
     "authenticate",
     "auth_user_add",
     "auth_user_change_password",
@@ -18,6 +18,7 @@ const BOXED: [&str; 10] = [
     "cluster_member_attr_set",
     "prefix_quota",
     "standby",
+    "lineage",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

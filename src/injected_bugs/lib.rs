@@ -144,6 +144,20 @@ pub enum ServerBug {
     TrustsUnknownPeers,
     /// A new cluster serves clients before it has its root password.
     ServesBeforeRootPassword,
+    /// Members of different lineages exchange raft messages.
+    MixesLineages,
+    /// Members found a lineage although they start from different data.
+    FoundsOnOtherData,
+    /// A lineage admits a new directory of a founding member that has run in it.
+    ReadmitsFounder,
+    /// A member keeps serving although it has learned that it is outdated.
+    ServesWhenOutdated,
+    /// A member that has moved does not call its former peer URLs.
+    ForgetsFormerUrls,
+    /// A cluster that has run without a lineage never gets one.
+    StaysWithoutLineage,
+    /// `--force-new-cluster` acts at the first startup after a restore.
+    RecoversFromRestore,
 }
 
 #[cfg(feature = "testing")]

@@ -2,6 +2,7 @@
 
 use crate::consensus::replica::Replica;
 use crate::counters::LogCoreCounters;
+use crate::lineage::keeper::LineageKeeper;
 use crate::mailbox::replies::Replies;
 use crate::replication::outgoing::PeerTransportCommands;
 use crate::replication::ticker::RaftTickSchedule;
@@ -13,6 +14,7 @@ pub(crate) struct LogContext {
     pub ticker: RaftTickSchedule,
     pub replica: Replica,
     pub state: State,
+    pub lineage: LineageKeeper,
     /// Whether startup is still replaying the WAL.
     pub is_replaying: bool,
     pub views: ViewPublisher,
@@ -29,6 +31,24 @@ impl LogContext {
     pub(super) fn peer_ids(&self) -> Vec<u64> {
         let ids = self.state.members().iter().map(|member| member.id);
         ids.filter(|id| *id != self.member_id()).collect()
+    }
+
+    /// Why the member's lineage keeps it from serving.
+    pub(super) fn lineage_obstacle(&self) -> Option<&str> {
+        self.lineage.obstacle(self.replica.node_ref())
+    }
+
+    pub(super) fn publish_standing(&mut self) {
+        self.lineage.publish(self.replica.node_ref(), self.state.members());
+    }
+
+    /// The leader's ID, or 0. An outdated member that is the only voter still leads in raft.
+    pub(super) fn leader(&self) -> u64 {
+        if self.lineage.is_outdated() {
+            0
+        } else {
+            self.replica.node_ref().leader()
+        }
     }
 
     /// Sends the current member list to the transport.

@@ -137,6 +137,7 @@ impl Health {
             .with_if(Stopping, self.is_stopping())
             .with_if(Finishing, self.shutdown_stage >= ShutdownStage::Finishing)
             .with_if(Newcomer, self.assembles && learners.contains(&cx.member_id()))
+            .with_if(Contested, cx.lineage_obstacle().is_some())
             .with_if(Removed, self.removal.is_known())
             .with_if(Impaired, self.impairment.is_some())
     }

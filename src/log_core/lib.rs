@@ -11,6 +11,8 @@
 //! 4. `membership` changes the cluster, and decides whether this member is fit to serve. It owns the parts of
 //!    `replication` that follow the leader and the peers.
 //!
+//! The context also has the member's `lineage`, which decides whose messages raft may see.
+//!
 //! `mailbox` is the interface to the serve cores, and `crate::peer_protocol::messages` that to the peer transport.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -31,6 +33,7 @@ mod fatal;
 mod health;
 mod leases;
 pub mod limits;
+pub mod lineage;
 #[cfg(any(test, feature = "testing"))]
 pub mod logged;
 pub mod mailbox;

@@ -16,9 +16,10 @@ pub struct Options {
     pub tick: Duration,
     /// The minimum time that a follower waits for the leader before it campaigns.
     pub election_timeout: Duration,
-    /// The first ID for internal requests, far from those of other members and of this member's earlier processes.
+    /// The first ID for internal requests, far from those of other members and of this member's earlier processes. It
+    /// is also the ID of a lineage that this process founds.
     pub first_id: u64,
-    /// The Unix time at which the log core's clock is zero. Only a recovered cluster's revision depends on it.
+    /// The Unix time at which the log core's clock is zero. It dates a lineage and a raised revision.
     pub started_at: Duration,
     /// The most learners that the cluster may have.
     pub learners_max: usize,

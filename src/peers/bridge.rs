@@ -15,6 +15,7 @@ use crate::transport::streams::LentStream;
 use crate::transport::{LocalFuture, PeerClient, PeerMessageSink, SnapshotBody, Transport};
 use raft::eraftpb::Message;
 use ringd_log_core::limits::snapshots::SNAPSHOT_CACHE_BYTES;
+use ringd_log_core::lineage::Meeting;
 use ringd_log_core::peer_protocol::messages::{HashRequest, TransportCommand, TransportEvent};
 use ringd_reactor::mailbox::{Receiver, Sender};
 use ringd_reactor::serve::{self, PageFileReader};
@@ -80,6 +81,10 @@ impl PeerMessageSink for LogCoreSink {
         self.link.send(TransportEvent::Supports { id, features });
     }
 
+    fn met(&self, meeting: Meeting) -> bool {
+        self.link.try_send(TransportEvent::Met(Box::new(meeting)))
+    }
+
     fn gone(&self, id: u64) {
         // The event is safe to drop: the next refused dial repeats it.
         self.link.try_send(TransportEvent::Gone(id));
@@ -125,6 +130,7 @@ impl RaftTransportBridge {
         };
         let transport = Transport::new(local, Rc::new(sink), counters);
         routes::register(&transport, native.clone());
+        transport.look_for_original(moved.own_stored_urls());
         RaftTransportBridge {
             transport,
             moved,
@@ -177,6 +183,8 @@ impl RaftTransportBridge {
                 }
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.native.installer.decided(decision),
+                TransportCommand::Disconnect(id) => self.transport.disconnect(id),
+                TransportCommand::FormerUrls(urls) => self.transport.set_former_urls(urls),
                 TransportCommand::Members { members, removed } => {
                     let is_in_use = |feature| members.iter().any(|member| member.support(feature).is_some());
                     self.transport.require_features(is_in_use);

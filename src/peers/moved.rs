@@ -5,15 +5,18 @@
 //! others than at its startup. That changes no replicated state, and a peer must still have the right cluster ID and
 //! member ID.
 //!
-//! Every other member ignores the flag, as in etcd. Its list may be years old, and lead to a copy of the cluster. A
-//! member also ignores the flag while a peer runs at its old URL, because the data was then copied and not moved.
+//! Every other member ignores the flag, as in etcd. Its list may be years old, and lead to a copy of the cluster.
 
 use ringd_state_machine::state::members::Member;
 use std::collections::BTreeMap;
 
 /// The peers whose URLs in `--initial-cluster` differ from those in the membership at startup.
 #[derive(Debug, Default)]
-pub struct MovedPeers(BTreeMap<u64, Move>);
+pub struct MovedPeers {
+    moves: BTreeMap<u64, Move>,
+    /// This member's URLs in the membership, if it has moved together with a peer.
+    own_stored_urls: Vec<String>,
+}
 
 #[derive(Debug)]
 struct Move {
@@ -23,19 +26,13 @@ struct Move {
 
 impl MovedPeers {
     /// `own` is this member as its flags describe it, and `listed` has the URLs of `--initial-cluster` by name.
-    /// `runs_at` tells whether a member of this cluster responds at a URL.
-    pub fn find(
-        own: &Member,
-        members: &[Member],
-        listed: &BTreeMap<String, Vec<String>>,
-        runs_at: impl Fn(&str) -> bool,
-    ) -> MovedPeers {
+    pub fn find(own: &Member, members: &[Member], listed: &BTreeMap<String, Vec<String>>) -> MovedPeers {
         let is_advertised = |urls: &[String]| urls.iter().any(|url| own.peer_urls.contains(url));
-        let has_moved = (members.iter()).any(|member| member.id == own.id && !is_advertised(&member.peer_urls));
+        let moved = (members.iter()).find(|member| member.id == own.id && !is_advertised(&member.peer_urls));
         let is_list_current = listed.get(&own.name).is_some_and(|urls| is_advertised(urls));
-        if !has_moved || !is_list_current {
+        let Some(stored) = moved.filter(|_| is_list_current) else {
             return MovedPeers::default();
-        }
+        };
         let mut moves = BTreeMap::new();
         for member in members.iter().filter(|member| member.id != own.id) {
             let mut to = listed.get(&member.name).cloned().unwrap_or_default();
@@ -45,14 +42,6 @@ impl MovedPeers {
                 moves.insert(member.id, Move { from, to });
             }
         }
-        if let Some(url) = moves.values().flat_map(|moved| &moved.from).find(|url| runs_at(url)) {
-            tracing::error!(
-                url,
-                "a member still runs at its old peer URL, so the new URLs could form a second cluster; ignoring \
-                 --initial-cluster until that member is stopped and this one restarted"
-            );
-            return MovedPeers::default();
-        }
         for (id, moved) in &moves {
             tracing::warn!(
                 "remote-peer-id" = format!("{id:x}"),
@@ -61,12 +50,25 @@ impl MovedPeers {
                  member update` has stored them"
             );
         }
-        MovedPeers(moves)
+        let own_stored_urls = if moves.is_empty() {
+            Vec::new()
+        } else {
+            stored.peer_urls.clone()
+        };
+        MovedPeers { moves, own_stored_urls }
+    }
+
+    /// Where this member still runs if its data was copied, and not moved.
+    pub(crate) fn own_stored_urls(&self) -> &[String] {
+        &self.own_stored_urls
     }
 
     /// The URLs at which to dial a member, in order. The stored ones remain, because the list may be wrong.
     pub(crate) fn urls(&self, member: &Member) -> Vec<String> {
-        let pending = self.0.get(&member.id).filter(|moved| moved.from == member.peer_urls);
+        let pending = self
+            .moves
+            .get(&member.id)
+            .filter(|moved| moved.from == member.peer_urls);
         let listed = pending.into_iter().flat_map(|moved| &moved.to);
         listed.chain(&member.peer_urls).cloned().collect()
     }
@@ -97,9 +99,9 @@ mod tests {
             let listed = [member(1, own_entry), member(2, "new2")].map(|member| (member.name, member.peer_urls));
             let members = [member(1, "old1"), member(2, "old2")];
             let listed = listed.into();
-            let copied = MovedPeers::find(&member(1, advertised), &members, &listed, |url| url == "old2");
-            assert_eq!(copied.urls(&member(2, stored)), [stored]);
-            let moved = MovedPeers::find(&member(1, advertised), &members, &listed, |_| false);
+            let moved = MovedPeers::find(&member(1, advertised), &members, &listed);
+            let has_moved = advertised == "new1" && own_entry == "new1";
+            assert_eq!(moved.own_stored_urls().join(","), if has_moved { "old1" } else { "" });
             let urls = moved.urls(&member(2, stored)).join(",");
             assert_eq!(urls, expected, "{advertised} {own_entry} {stored}");
         }

@@ -118,11 +118,15 @@ fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, discover
     Ok(config)
 }
 
-/// Fails if any reachable peer knows that this member has already run, which means that it has lost its data.
+/// Fails if any reachable peer knows that this member has already run, which means that it has lost its data. After a
+/// restore or a replacement, the peer knows it under another ID than the flags give.
 fn check_not_bootstrapped(config: &Config, client: &StartupClient, own: u64) -> Result<(), ServerError> {
     for (url, list) in fetch_member_lists(config, client, MEMBER_LIST_TIMEOUT) {
         if let Ok(list) = list {
-            check_never_ran(&list, &url, own)?;
+            let own_urls = &config.member.advertise_peer_urls;
+            let has_own_url = |member: &&Member| member.peer_urls.iter().any(|url| own_urls.contains(url));
+            let known = list.members.iter().find(has_own_url);
+            check_never_ran(&list, &url, known.map_or(own, |member| member.id))?;
         }
     }
     Ok(())
@@ -330,12 +334,6 @@ fn first_response<T>(urls: &[String], query: impl Fn(&str) -> Result<T, PeerQuer
         }
         response.ok()
     })
-}
-
-/// The ID of the cluster whose member responds at a peer URL within two seconds.
-pub(super) fn cluster_at(url: &str, client: &StartupClient) -> Option<u64> {
-    let list = fetch_members(url, client, Duration::from_secs(2));
-    list.ok().map(|list| list.cluster_id)
 }
 
 /// Fetches the member list from one peer.

@@ -34,13 +34,11 @@ use ringd_config::diagnostics::DiagnosticsConfig;
 use ringd_config::{Config, ETCD_VERSION};
 use ringd_flow::{FlowPolicy, WriteLimits};
 use ringd_log_core::boot::directory::PAGE_FILE;
-use ringd_log_core::consensus::replica::Identity;
 use ringd_log_core::limits::LOAD_MEASUREMENTS_MAX;
 use ringd_log_core::mailbox::messages::{Reply, Request};
 use ringd_memory::pool::Pool;
 use ringd_peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use ringd_peers::moved::MovedPeers;
-use ringd_peers::startup::client::StartupClient;
 use ringd_peers::transport::Transport;
 use ringd_peers::transport::counters::TransportMetrics;
 use ringd_peers::transport::identity::LocalMemberIdentity;
@@ -144,28 +142,17 @@ fn peer_mailboxes(
 }
 
 /// The identity that this member presents to its peers.
-fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMemberIdentity {
+fn local(config: &Config, security: &TlsContexts, member: &LogCoreHandles) -> LocalMemberIdentity {
     LocalMemberIdentity {
-        member_id: identity.member_id,
-        cluster_id: identity.cluster_id,
+        member_id: member.identity.member_id,
+        cluster_id: member.identity.cluster_id,
         peer_urls: config.member.advertise_peer_urls.clone(),
         version: ETCD_VERSION,
         security: Some(security.peers.clone()),
         features: ringd_state_machine::state::features::FeatureSet::supported(config.compression.value_deltas),
         request_bytes_max: config.api.max_request_bytes,
+        standing: member.standing.clone(),
     }
-}
-
-fn moved_peers(config: &Config, security: &TlsContexts, member: &LogCoreHandles) -> MovedPeers {
-    let own = members::Member {
-        id: member.identity.member_id,
-        name: config.member.name.clone(),
-        peer_urls: config.member.advertise_peer_urls.clone(),
-        ..members::Member::default()
-    };
-    let client = StartupClient::new(security.peers.clone());
-    let runs_at = |url: &str| super::bootstrap::cluster_at(url, &client) == Some(member.identity.cluster_id);
-    MovedPeers::find(&own, &member.members, &config.bootstrap.listed_peer_urls, runs_at)
 }
 
 impl ServeCores {
@@ -183,11 +170,16 @@ impl ServeCores {
         let budget = server.memory.current();
         let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
-        let local = local(config, security, member.identity);
+        let local = local(config, security, member);
         let mut settings = settings(server, member, local.clone());
         let (peer_port, mailboxes) =
             peer_mailboxes(log_doorbell, &doorbells[PEER_CORE], settings.metrics.transport.clone());
-        let mut peers = Some((local, moved_peers(config, security, member), mailboxes));
+        let moved = MovedPeers::find(
+            &member.described_by(config),
+            &member.members,
+            &config.bootstrap.listed_peer_urls,
+        );
+        let mut peers = Some((local, moved, mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;

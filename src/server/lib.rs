@@ -5,8 +5,9 @@
 //! 1. Assign the CPUs and the memory. Then take every step that a wrong flag can fail, before any file changes: load
 //!    the keys, bind the sockets and check the directories (`security`, `resources`, `preflight`).
 //! 2. Import the data directory if it is etcd's (`etcd_directory`).
-//! 3. Find out whether this member restarts, bootstraps a cluster or joins one (`bootstrap` and `discovery`, or
-//!    `assembly`). That may take indefinitely, so `peers::startup` handles the connections that arrive meanwhile.
+//! 3. Find out whether this member restarts, bootstraps a cluster or joins one (`bootstrap`, `first_start` and
+//!    `discovery`, or `assembly`). That may take indefinitely, so `peers::startup` handles the connections that arrive
+//!    meanwhile.
 //! 4. Start the log core, which recovers the files (`log_thread`), and then the serve cores (`cores`).
 //! 5. Accept peers, run the initial corruption check if it is enabled, and only then accept clients.
 //!
@@ -29,6 +30,7 @@ pub mod config_check;
 mod cores;
 mod discovery;
 mod etcd_directory;
+mod first_start;
 pub mod limits;
 mod log_file;
 mod log_outputs;
@@ -52,6 +54,7 @@ use crate::limits::BOOT_DECODERS_MAX;
 use assembly::{Assembly, Search};
 use bootstrap::MemberBootstrapPlan;
 use cores::ServeCores;
+use first_start::Calls;
 use log_thread::{LogCoreHandles, LogThread, Shutdown};
 use repairs::RepairHistory;
 use resources::{listen, lock, lock_existing};
@@ -64,12 +67,14 @@ use ringd_disk::disk::DiskError;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::DiskLimits;
 use ringd_log_core::assembly::obstacle::Obstacle;
+use ringd_log_core::boot::backup::unstarted_voters;
 use ringd_log_core::boot::directory::snap_directory;
 use ringd_log_core::boot::{BootError, BootOptions};
 use ringd_log_core::budget::{LiveBudget, MemoryBudget};
 use ringd_log_core::consensus::replica::ReplicaOptions;
 use ringd_log_core::core::{FatalError, Options};
 use ringd_log_core::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
+use ringd_log_core::lineage::first_start::{NewDirectory, other_owner};
 use ringd_memory::pool::Class;
 use ringd_peers::startup::client::StartupClient;
 use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
@@ -154,6 +159,18 @@ pub enum ServerError {
         id: u64,
         /// The URL of the peer that reported that this member has run before.
         url: String,
+    },
+    /// The member would be the only voter of a new cluster, but an existing cluster calls it.
+    #[error(
+        "member {id:x} has already been bootstrapped at this peer URL, according to a call from member {caller:x}, so \
+        starting on this directory would form a second cluster; correct --data-dir, or replace the member (see \
+        docs/runbooks/lost-member.md); to give up the existing cluster, stop its members first"
+    )]
+    CalledAsMember {
+        /// The ID of the member that has called.
+        caller: u64,
+        /// The ID of the member that it has asked for.
+        id: u64,
     },
     /// The flags are inconsistent once host names are resolved.
     #[error(transparent)]
@@ -342,19 +359,32 @@ fn begin_bootstrap(
     security: &TlsContexts,
     listeners: Listeners,
 ) -> Result<(StartupListener, Search), ServerError> {
-    let policy = if has_log(&config.directories.wal) {
-        StartupPolicy::Hold
+    let has_log = has_log(&config.directories.wal);
+    let new_directory = if has_log {
+        let voters = unstarted_voters(&mut OsFileSystem.disk(), &config.directories.data);
+        (voters == Some(1)).then_some(NewDirectory::Restored)
     } else {
-        StartupPolicy::RefusePeers
+        Some(NewDirectory::Empty)
+    };
+    let (calls, policy) = match new_directory {
+        Some(directory) => {
+            let (calls, policy) = Calls::listen(config, security, directory);
+            (Some(calls), policy)
+        }
+        None => (None, StartupPolicy::Hold),
     };
     let listener = StartupListener::start(listeners, policy);
     let listener = listener.map_err(system("spawn the thread for early peer connections"))?;
     let config = config.clone();
     let client = StartupClient::new(security.peers.clone());
-    Ok((
-        listener,
-        Box::new(move || MemberBootstrapPlan::determine(&config, &client)),
-    ))
+    let search = move || {
+        let plan = MemberBootstrapPlan::determine(&config, &client)?;
+        if let Some(calls) = calls.filter(|_| has_log || plan.initial_members.len() == 1) {
+            calls.check()?;
+        }
+        Ok(plan)
+    };
+    Ok((listener, Box::new(search)))
 }
 
 /// Determines the bootstrap mode, which may block indefinitely. Returns `None` if a signal arrives first.
@@ -424,6 +454,9 @@ impl Server<'_> {
 
     /// Takes the steps between the log core's startup and its first message.
     fn commit_start(&self, member: &LogCoreHandles) -> Result<(), ServerError> {
+        if let Some(owner) = other_owner(&member.described_by(self.config), &member.members) {
+            return Err(Obstacle::ForeignVolume(owner.to_string()).into());
+        }
         let volume = assembly::volume(&self.config.directories);
         volume.record_force_flag(&mut OsFileSystem.disk(), self.config.bootstrap.force_new_cluster)?;
         volume.commit_start(&mut OsFileSystem.disk())?;

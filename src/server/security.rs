@@ -4,8 +4,10 @@ use super::ServerError;
 use super::resources::{ListenerKind, listener_kinds};
 use ringd_api::http::response::ListenerRole;
 use ringd_config::security::TlsSettings;
-use ringd_config::{ListenerConfig, TlsConfig};
+use ringd_config::{Config, ListenerConfig, TlsConfig};
 use ringd_grpc_server::{AcceptedProtocols, ListenerSettings};
+use ringd_peers::startup::listener::Responder;
+use ringd_rpc::http::http1::Request;
 use ringd_tls::{Acceptor, TlsContext};
 use std::sync::Arc;
 
@@ -68,4 +70,21 @@ impl TlsContexts {
             endpoint: if is_peer { "peer endpoint" } else { "client endpoint" },
         }
     }
+}
+
+/// For the startup listener: a responder for each listener, which passes its kind and each request to `respond`.
+pub(super) fn responders(
+    config: &Config,
+    security: &TlsContexts,
+    respond: impl Fn(ListenerKind, &Request) -> Option<(u16, String)> + Clone + Send + Sync + 'static,
+) -> Vec<Arc<Responder>> {
+    let responder = |kind: ListenerKind| {
+        let respond = respond.clone();
+        Arc::new(Responder {
+            tls: kind.uses_tls.then(|| security.acceptor(&config.tls, kind)),
+            allows_plaintext: kind.plaintext.is_some(),
+            respond: Box::new(move |request| respond(kind, request)),
+        })
+    };
+    listener_kinds(&config.listeners).into_iter().map(responder).collect()
 }

@@ -18,6 +18,8 @@ pub(crate) struct ClusterProbe {
     pub problems: Vec<String>,
     /// The URLs at which another cluster serves, each with the evidence.
     pub other_clusters: Vec<String>,
+    /// The reasons of the members that have stopped serving for another cluster or lineage.
+    pub contested: Vec<String>,
     /// Whether no member was found because TLS keeps this client out.
     pub is_blocked_by_tls: bool,
 }
@@ -74,7 +76,7 @@ impl Member {
 
     pub(super) fn state(&self) -> State {
         match &self.probe {
-            Err(cause) if cause.is_other_cluster => State::Split,
+            Err(cause) if cause.is_other_cluster || cause.is_contested => State::Split,
             Err(_) if self.listing.peer_urls.is_empty() => State::Unknown,
             Err(_) if self.listing.client_urls.is_empty() => State::Unstarted,
             Err(_) => State::Unreachable,
@@ -114,6 +116,7 @@ impl ClusterProbe {
                 members: Vec::new(),
                 problems,
                 other_clusters: Vec::new(),
+                contested: Vec::from_iter(causes.iter().filter(|cause| cause.is_contested).map(Unknown::to_string)),
                 is_blocked_by_tls: causes.iter().any(|cause| cause.is_tls),
             });
         }
@@ -126,6 +129,12 @@ impl ClusterProbe {
         let probes = urls.iter().zip(probes);
         let probes = Vec::from_iter(probes.map(|(url, probe)| (url, probe.map_err(|cause| cause.at(url)))));
         let causes = probes.iter().filter_map(|(_, probe)| probe.as_ref().err());
+        let contested = Vec::from_iter(
+            causes
+                .clone()
+                .filter(|cause| cause.is_contested)
+                .map(Unknown::to_string),
+        );
         let other_clusters = Vec::from_iter(causes.filter(|cause| cause.is_other_cluster).map(Unknown::to_string));
         let unprobed = |listing: Listing| {
             let cause = match listing.client_urls.first() {
@@ -147,7 +156,9 @@ impl ClusterProbe {
             });
             match (owner, probe) {
                 (Some(member), probe) if probe.is_ok() || member.probe.is_err() => member.probe = probe,
-                (None, Err(cause)) if !cause.is_other_cluster => problems.push(cause.to_string()),
+                (None, Err(cause)) if !cause.is_other_cluster && !cause.is_contested => {
+                    problems.push(cause.to_string())
+                }
                 _ => {}
             }
         }
@@ -155,6 +166,7 @@ impl ClusterProbe {
             members,
             problems,
             other_clusters,
+            contested,
             is_blocked_by_tls: false,
         })
     }

@@ -32,6 +32,8 @@ pub(crate) struct Unknown {
     pub reason: Option<Reason>,
     /// Whether the server responds, but for another cluster.
     pub is_other_cluster: bool,
+    /// Whether the member has stopped serving, because another cluster or lineage serves in its place.
+    pub is_contested: bool,
     /// Whether the member's program never shows this, however healthy it is.
     pub is_hidden: bool,
     /// Whether the server responds, but TLS keeps this client out.
@@ -44,6 +46,7 @@ impl Unknown {
         Unknown {
             reason: None,
             is_other_cluster: false,
+            is_contested: false,
             is_hidden: false,
             is_tls: false,
             message: message.into(),
@@ -221,7 +224,7 @@ impl Access {
         }
     }
 
-    /// What a member without a leader waits for, if it assembles its cluster itself.
+    /// What keeps a member from serving, unless that is only the lack of a leader.
     async fn obstacle(&self, origin: &Origin, deadline: Instant) -> Option<String> {
         let socket = by(deadline, origin.connect(&self.connector)).await.ok()?;
         let response = by(deadline, origin.exchange(socket, HEALTH)).await.ok()?;
@@ -248,6 +251,14 @@ impl Access {
             let cause = obstacle.as_deref().unwrap_or("its /readyz has the cause");
             return Err(Unknown::new(format!("it runs, but has not joined; {cause}")));
         }
+        if metrics.as_ref().is_ok_and(is_contested)
+            && let Some(obstacle) = self.obstacle(&origin, deadline).await
+        {
+            return Err(Unknown {
+                is_contested: true,
+                ..Unknown::new(obstacle)
+            });
+        }
         // A login there would wait for a leader, and the other members' calls would wait for that login.
         if is_leaderless(&metrics) && self.logs_in() {
             client = self.anonymous_client(url)?;
@@ -259,6 +270,11 @@ impl Access {
             metrics,
         })
     }
+}
+
+fn is_contested(metrics: &Scrape) -> bool {
+    let letter = MemberState::Contested.letter().to_string();
+    metrics.labels("ringd_member_state", "state").contains(&letter)
 }
 
 fn is_leaderless(metrics: &Fact<Scrape>) -> bool {

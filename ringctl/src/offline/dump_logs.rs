@@ -114,7 +114,7 @@ fn describe_request(request: &InternalRaftRequest) -> Option<String> {
         });
     }
     let named = name!(
-        prefix_quota put delete_range txn range compaction lease_grant lease_revoke lease_checkpoint alarm
+        prefix_quota lineage put delete_range txn range compaction lease_grant lease_revoke lease_checkpoint alarm
         cluster_version_set cluster_member_attr_set downgrade_info_set downgrade_version_test;
         auth_enable auth_disable authenticate auth_status auth_user_add auth_user_delete auth_user_get
         auth_user_change_password auth_user_grant_role auth_user_revoke_role auth_user_list auth_role_list auth_role_add

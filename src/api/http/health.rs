@@ -43,6 +43,7 @@ const NOT_READY: &str = "the member has not published its name and client URLs o
 /// Why a member that is not ready serves no reads.
 fn unreadiness(status: &Status) -> String {
     match status.impairment {
+        _ if let Some(obstacle) = &status.lineage_obstacle => obstacle.clone(),
         Some(cause) => format!("this member is out of service: {}", cause.describe()),
         None if status.is_outvoted => MemberState::Diverged.to_string(),
         None => NOT_READY.to_string(),
@@ -170,7 +171,9 @@ impl HealthCheck {
         match self {
             HealthCheck::DataCorruption if status.has_alarm(AlarmType::Corrupt) => Err(CheckFailure::CorruptAlarm),
             HealthCheck::DataCorruption => status.repair.clone().map(CheckFailure::Repair).map_or(Ok(()), Err),
-            HealthCheck::LinearizableRead if status.leader == 0 => Err(CheckFailure::NoLeader),
+            HealthCheck::LinearizableRead if status.leader == 0 && status.lineage_obstacle.is_none() => {
+                Err(CheckFailure::NoLeader)
+            }
             HealthCheck::LinearizableRead if !status.is_ready => Err(CheckFailure::NotReady(unreadiness(status))),
             HealthCheck::NonLearner => {
                 let member = status.members.iter().find(|member| member.id == own);
@@ -211,6 +214,7 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
     let ignores_space = excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name());
     match serializable {
         false if status.repair.is_some() => status.repair.clone(),
+        false if status.lineage_obstacle.is_some() => status.lineage_obstacle.clone(),
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
         false if ignores_space && matches!(status.impairment, Some(Impairment::Space(_))) => None,
         false if !status.is_ready => Some(unreadiness(status)),

@@ -14,6 +14,7 @@
 //! | `member/force-new-cluster-used` | the last startup had `--force-new-cluster`, so the flag is spent |
 
 use super::presence::MemberReport;
+use crate::boot::backup::unstarted_voters;
 use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_injected_bugs::is_injected;
 use std::io::ErrorKind;
@@ -149,12 +150,17 @@ impl MemberVolume {
         self.unmark(disk, JOINING_ID).map(drop)
     }
 
-    /// Whether this startup removes all other members. `--force-new-cluster` does so only if the last startup lacked
-    /// it, so that it cannot destroy the cluster that has grown since.
-    pub fn forces_new_cluster(&self, disk: &mut dyn Disk, has_flag: bool) -> Result<bool, DiskError> {
-        let is_spent = has_flag && self.member().has(disk, FORCE_FLAG_USED)?;
+    /// Whether this startup removes all other members. `--force-new-cluster` does so only if it was set for the cluster
+    /// that the directory is in. It may be older if the last startup had it too, or if a restore has just chosen the
+    /// members, and it must not destroy the cluster that has formed since.
+    pub fn forces_new_cluster(&self, disk: &mut impl Disk, has_flag: bool) -> Result<bool, DiskError> {
+        let is_restored = |disk| unstarted_voters(disk, &self.data) > Some(1) && !is_injected!(RecoversFromRestore);
+        let is_spent = has_flag && (self.member().has(disk, FORCE_FLAG_USED)? || is_restored(&mut *disk));
         if is_spent {
-            tracing::warn!("ignoring --force-new-cluster, which acts once; to recover again, run `ringctl recover`");
+            tracing::warn!(
+                "ignoring --force-new-cluster, which acts once, and not right after a restore; to recover, run \
+                 `ringctl recover`"
+            );
         }
         Ok(has_flag && !is_spent || self.member().has(disk, RECOVERY_ACCEPTED)?)
     }

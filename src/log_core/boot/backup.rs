@@ -6,10 +6,15 @@
 //! build the directory under a temporary name and rename it when complete.
 
 use super::BootOptions;
-use super::directory::PAGE_FILE;
+use super::database::has_files_of_ringd;
+use super::directory::{PAGE_FILE, snap_directory};
+use super::pairing::last_commit;
+use crate::checkpoint::conf_state;
 use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
+use crate::lineage::file::StoredLineage;
+use crate::lineage::{Claim, Origin};
 use raft::eraftpb::ConfState;
 use ringd_config::assembly::{InitialSnapshot, RestoredRevision};
 use ringd_disk::disk::{Disk, DiskError, Operation};
@@ -22,7 +27,7 @@ use ringd_state_machine::state::members::Member;
 use ringd_storage::limits::pages::OPERATIONS;
 use ringd_storage::pages::{CompressionOptions, Options};
 use ringd_storage::wal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The bits that the recovery fence inverts in the ID of a cluster with several members.
 const RECOVERY_ID_MASK: u64 = 0x5555_5555_5555_5555;
@@ -77,7 +82,7 @@ pub fn restore<D: Disk>(
     progress: impl FnMut(u64),
 ) -> Result<EtcdDbImportSummary, BackupError> {
     let imported = import_file(disk, backup, None, progress)?;
-    complete(disk, backup, &imported, offline_wal_options())?;
+    complete(disk, backup, &imported, origin_of(&imported), offline_wal_options())?;
     Ok(imported)
 }
 
@@ -108,7 +113,27 @@ pub fn bootstrap<D: Disk>(
         let mut restorer = BackupRestorer::begin(disk, &backup)?;
         restorer.builder.finish(restorer.disk)?
     };
-    complete(disk, &backup, &imported, boot.replica.wal.clone())
+    let origin = snapshot.map_or(Origin::Bootstrap, |_| origin_of(&imported));
+    complete(disk, &backup, &imported, origin, boot.replica.wal.clone())
+}
+
+fn origin_of(imported: &EtcdDbImportSummary) -> Origin {
+    Origin::Restore {
+        digest: imported.digest,
+        source_member: imported.source_member,
+    }
+}
+
+/// The number of voters in a restored directory on which ringd has never started. `None` for any other directory.
+pub fn unstarted_voters<D: Disk>(disk: &mut D, data: &Path) -> Option<usize> {
+    let snap = snap_directory(data);
+    if has_files_of_ringd(&disk.list(&snap).ok()?) {
+        return None;
+    }
+    // etcdutl and earlier releases write no lineage file, but every restore ends in term 1.
+    let fields = last_commit(disk, &snap.join(PAGE_FILE))?.fields;
+    let voters = conf_state::decode(&fields.membership).ok()?.voters;
+    (fields.term == 1).then_some(voters.len())
 }
 
 fn offline_wal_options() -> wal::Options {
@@ -168,7 +193,13 @@ impl<'a, D: Disk> BackupRestorer<'a, D> {
     /// Completes the restored member's directory, which is durable on return.
     pub fn finish(mut self) -> Result<EtcdDbImportSummary, BackupError> {
         let imported = self.builder.finish(self.disk)?;
-        complete(self.disk, self.backup, &imported, offline_wal_options())?;
+        complete(
+            self.disk,
+            self.backup,
+            &imported,
+            origin_of(&imported),
+            offline_wal_options(),
+        )?;
         Ok(imported)
     }
 }
@@ -187,12 +218,17 @@ fn complete<D: Disk>(
     disk: &mut D,
     backup: &Backup,
     imported: &EtcdDbImportSummary,
+    origin: Origin,
     options: wal::Options,
 ) -> Result<Identity, BackupError> {
     let identity = create_wal(disk, backup, imported, options)?;
-    for path in [backup.directory.join("snap"), backup.directory.clone()] {
-        disk.call(Operation::SyncDirectory { path })?;
-    }
+    let lineage = StoredLineage {
+        claim: Claim::Founding(origin),
+        ..StoredLineage::default()
+    };
+    lineage.write(disk, &backup.directory.join("snap"))?;
+    let path = backup.directory.clone();
+    disk.call(Operation::SyncDirectory { path })?;
     Ok(identity)
 }
 
@@ -206,7 +242,7 @@ fn create_wal<D: Disk>(
     let fields = &imported.fields;
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
     // Other tools drop the quotas and store no recovery fence, so their members would apply the same entries
-    // differently. Another cluster ID keeps the kinds apart (safety rule 36).
+    // differently. Those members compare no lineage, so another cluster ID keeps them out (safety rule 36).
     let mut id = cluster_id(&voters);
     if backup.revision == RestoredRevision::AboveSeen && voters.len() > 1 {
         id ^= RECOVERY_ID_MASK;

@@ -2,6 +2,7 @@
 
 use crate::consensus::replica::ReplicaError;
 use crate::fatal::FatalError;
+use crate::lineage::LineageFileError;
 use crate::repair::phases::DISK_FAILING;
 use ringd_disk::disk::DiskError;
 use ringd_state_machine::state::RestoreError;
@@ -16,6 +17,9 @@ pub enum BootError {
     /// A directory or file can't be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// The lineage file can't be read.
+    #[error(transparent)]
+    Lineage(#[from] LineageFileError),
     /// The directory holds etcd's data.
     #[error(
         "{path} is etcd's own data, and ringd did not import it: start without --import-etcd-data=false, run `ringctl \

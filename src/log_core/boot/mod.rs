@@ -29,7 +29,11 @@ use super::membership::recovery;
 use super::repair::lost_term;
 use super::space;
 use super::space::headroom::reserve_growth;
+use crate::consensus::replica::ReplicaError;
 use crate::consensus::replica::{InitialMember, Replica};
+use crate::lineage::file::StoredLineage;
+use crate::lineage::keeper::LineageKeeper;
+use crate::lineage::{Claim, Origin};
 use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
 use ringd_disk::disk::Disk;
@@ -39,6 +43,7 @@ use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::{State, version};
 use ringd_state_machine::state_table::{ClusterRole, Operation};
 use ringd_storage::pages::PageStore;
+use ringd_storage::wal;
 use std::time::{Duration, Instant};
 
 pub use super::checkpoint::conf_state::encode as encode_membership;
@@ -101,6 +106,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         // The membership stays empty, so that the member votes and acknowledges entries, but does not campaign.
         applied.position = lost.position;
     }
+    let stored_lineage = open_lineage(disk, &boot)?;
     let mut replica = start_replica(disk, &boot, &applied)?;
     replica.wal().track(tracker);
     replica.record_membership();
@@ -113,7 +119,13 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     replica.wal().release_to(store.log_needed_after(), 0);
     let loader = ApplyPageLoader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
     let readers = boot.readers.clone();
-    let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
+    let own = Member {
+        id: replica.identity().member_id,
+        ..boot.member.clone()
+    };
+    let snap = snap_directory(&boot.data_directory);
+    let lineage = LineageKeeper::new(stored_lineage, snap, own, boot.replica.force_new_cluster, &boot.options);
+    let mut core = LogCore::new(boot.options, replica, state, lineage, store, loader, readers);
     core.begin_migration(migration);
     core.repair().allowance = boot.repair.allowance;
     let began = Instant::now();
@@ -126,7 +138,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         return Err(FatalError::from(PageFileLoadError::OtherBase { index }).into());
     }
     core.publish_attributes(attributes(&boot));
-    if core.node().is_sole_voter() && core.node().lost_term().is_none() {
+    if core.node().is_sole_voter() && core.node().lost_term().is_none() && !core.is_outdated() {
         become_sole_leader(&mut core, disk, &boot, &clock)?;
     }
     if !core.is_ready() {
@@ -152,6 +164,23 @@ fn attributes(boot: &BootOptions) -> MemberAttributes {
         cluster_version: boot.cluster_version.clone(),
         root_password_hash: boot.root_password_hash.clone(),
     }
+}
+
+/// Reads the lineage file. A member that is about to create its WAL writes the file first.
+fn open_lineage<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<StoredLineage, BootError> {
+    let snap = snap_directory(&boot.data_directory);
+    let stored = StoredLineage::read(disk, &snap)?;
+    if wal::exists(disk, &boot.wal_directory).map_err(ReplicaError::from)? {
+        return Ok(stored);
+    }
+    let mut new = StoredLineage::default();
+    if !boot.initial_members.is_empty() {
+        new.claim = Claim::Founding(Origin::Bootstrap);
+    }
+    if new != stored {
+        new.write(disk, &snap)?;
+    }
+    Ok(new)
 }
 
 /// Recovers the WAL, and starts raft on it.
@@ -224,7 +253,8 @@ fn become_sole_leader<D: Disk>(
     run_until(core, disk, boot, clock, |core| {
         let is_applied = core.state().applied_index() == core.last_index();
         // The election commits the whole log, which may add a voter. The rest then needs the peer transport.
-        !core.node().is_sole_voter() || is_applied && core.is_published() && core.is_ready() && core.is_drained()
+        let has_started = core.is_published() && core.is_ready() && !core.awaits_lineage();
+        !core.node().is_sole_voter() || is_applied && has_started && core.is_drained()
     })?;
     // A fenced or standby cluster has issued no revision that this member could lack.
     let is_open = core.state().standby().role() == ClusterRole::Open;

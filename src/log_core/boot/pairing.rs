@@ -60,7 +60,7 @@ fn owners<D: Disk>(disk: &mut D, pages: &Path, wal: &Path) -> Option<(Identity, 
 }
 
 /// The newer of the valid meta pages. It is read directly, because opening the page store would write it again.
-fn last_commit<D: Disk>(disk: &mut D, pages: &Path) -> Option<RawCommit> {
+pub(super) fn last_commit<D: Disk>(disk: &mut D, pages: &Path) -> Option<RawCommit> {
     let (file, _) = disk.open(pages, OpenMode::ReadOnly).ok()?;
     let read = disk.read(file, 0, 2 * PAGE_BYTES);
     disk.call(Operation::Close { file }).ok()?;

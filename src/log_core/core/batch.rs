@@ -7,6 +7,7 @@ use super::{FatalError, LogCore};
 use crate::apply::entry::DecodedEntry;
 use crate::apply::pause::ApplyPause;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::context::LogContext;
 use crate::fatal::PageFileLoadError;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_BATCH_WORK, APPLY_SLICE_BYTES};
 use crate::mailbox::messages::RequestDropReason;
@@ -144,6 +145,13 @@ impl LogCore {
         {
             return Err(FatalError::TooOld(problem));
         }
+        if let Some(founding) = &entry.request.lineage {
+            let members = self.cx.state.members();
+            self.cx
+                .lineage
+                .on_founding_entry(founding, entry.position.index, members);
+            self.cx.publish_standing();
+        }
         self.storage.begin_request(&self.cx, entry, is_own_alarm);
         Ok(())
     }
@@ -169,6 +177,8 @@ impl LogCore {
     /// Applies a committed membership change. `waiter` is the request that waits for this log position.
     fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), FatalError> {
         let cx = &mut self.cx;
+        let own_urls = |cx: &LogContext| Some(cx.state.members().get(cx.member_id())?.peer_urls.clone());
+        let former_urls = own_urls(cx);
         let node = cx.replica.node();
         let members = cx.state.members_mut();
         let applied = self.requests.changes().apply(entry, node, members);
@@ -184,6 +194,9 @@ impl LogCore {
             }
             if members.get(change.member).is_none() {
                 self.membership.on_member_removed(change.member);
+            }
+            if let Some((former_urls, urls)) = former_urls.zip(own_urls(cx)) {
+                cx.lineage.on_moved(former_urls, &urls, entry.index, now);
             }
             cx.update_peers();
             cx.replica.record_membership();

@@ -2,6 +2,7 @@
 
 use super::LogCore;
 use crate::apply::pause::ApplyPause;
+use crate::lineage::SharedStanding;
 use crate::mailbox::raft_status::SharedRaftStatus;
 use crate::membership::attributes::MemberAttributes;
 use crate::membership::autopilot::Autopilot;
@@ -61,6 +62,21 @@ impl LogCore {
     /// Whether the entry that publishes this member's name and client URLs is applied.
     pub(crate) fn is_published(&self) -> bool {
         self.requests.is_published(&self.cx)
+    }
+
+    /// What the transport tells the peers about this member's lineage.
+    pub fn standing(&self) -> &SharedStanding {
+        self.cx.lineage.shared()
+    }
+
+    /// Whether this member has learned that it is outdated.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.cx.lineage.is_outdated()
+    }
+
+    /// On the only voter: whether its lineage is still to be founded or stored.
+    pub(crate) fn awaits_lineage(&self) -> bool {
+        self.cx.lineage.is_awaited(self.cx.state.members(), true)
     }
 
     /// The number of proposals that are not applied yet.

@@ -5,6 +5,7 @@
 
 use super::{Health, LogCore, Membership, Requests};
 use crate::counters::LogCoreCounters;
+use crate::lineage::keeper::LineageKeeper;
 use crate::mailbox::replies::Replies;
 use crate::snapshots::install::FollowedLeader;
 use crate::storage::StorageHandoff;
@@ -19,6 +20,7 @@ pub struct PostSnapshotState {
     storage: StorageHandoff,
     requests: Requests,
     membership: Membership,
+    lineage: LineageKeeper,
     replies: Replies,
     counters: LogCoreCounters,
     /// Holds the simple tokens, which no snapshot contains.
@@ -52,6 +54,7 @@ impl LogCore {
             storage,
             requests,
             membership: self.membership,
+            lineage: self.cx.lineage,
             replies: self.cx.replies,
             counters: self.cx.counters,
             permissions: self.cx.state.accounts().permissions().cloned(),
@@ -68,6 +71,7 @@ impl LogCore {
         self.storage.inherit(handoff.storage);
         self.requests.inherit(handoff.requests);
         self.membership.inherit(handoff.membership, leader);
+        self.cx.lineage.inherit(handoff.lineage);
         self.cx.replies.inherit(handoff.replies);
         self.cx.counters = handoff.counters;
         if let Some(earlier) = handoff.permissions {

@@ -1,6 +1,7 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the groups.
 
 use super::LogCore;
+use crate::context::LogContext;
 use crate::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::mailbox::replies::Waiter;
 use crate::membership::attributes;
@@ -218,10 +219,11 @@ impl LogCore {
             self.raft_status().states().contains(MemberState::Contested) && self.cx.replica.node_ref().is_sole_voter();
         let cx = &mut self.cx;
         let connected = self.membership.connected();
+        let excludes =
+            |cx: &LogContext, id| is_apart || cx.lineage.excludes(id) || self.membership.support(cx).excludes(id);
         match event {
             TransportEvent::Message(mut message) => {
-                let is_excluded = is_apart || self.membership.support(cx).excludes(message.from);
-                if is_excluded || self.health.withholds(cx, &message, connected, now) {
+                if excludes(cx, message.from) || self.health.withholds(cx, &message, connected, now) {
                     return;
                 }
                 self.requests.enforce_conditions(cx, &mut message);
@@ -244,6 +246,11 @@ impl LogCore {
                 cx.replica.node().snapshot_sent(id, received);
             }
             TransportEvent::Supports { id, features } => self.membership.on_advertised(cx, id, features),
+            TransportEvent::Met(meeting) => {
+                let node = cx.replica.node_ref();
+                cx.lineage
+                    .on_meeting(*meeting, node, cx.state.members(), &mut cx.outgoing, now);
+            }
             TransportEvent::Gone(id) => {
                 if self.health.may(cx, Operation::Raft) {
                     self.membership.on_peer_gone(cx, id, now);
@@ -252,7 +259,7 @@ impl LogCore {
             TransportEvent::Removed { by } => self.health.on_removal_reported(by, now),
             TransportEvent::Connected { id, is_connected } => self.membership.on_connection(cx, id, is_connected, now),
             TransportEvent::Snapshot(received) => {
-                let is_excluded = is_apart || self.membership.support(cx).excludes(received.message.from);
+                let is_excluded = excludes(cx, received.message.from);
                 self.health.handle_snapshot(cx, received, is_excluded, connected, now);
             }
             TransportEvent::SnapshotStarted => self.storage.checkpoints().release_spare_wal(&mut cx.replica),

@@ -36,6 +36,7 @@ use super::storage::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
+use crate::lineage::{self, keeper::LineageKeeper};
 use crate::peer_protocol::messages::TransportCommand;
 use crate::write_time::WriteTimeMeter;
 use reports::ScrapedUsage;
@@ -70,6 +71,7 @@ impl LogCore {
         options: Options,
         replica: Replica,
         mut state: State,
+        lineage: LineageKeeper,
         store: PageStore,
         loader: ApplyPageLoader,
         readers: ActiveReadRevisions,
@@ -89,6 +91,7 @@ impl LogCore {
                 ticker: RaftTickSchedule::new(options.tick),
                 replica,
                 state,
+                lineage,
                 is_replaying: false,
                 views: ViewPublisher::new(readers),
                 replies: Replies::default(),
@@ -101,9 +104,10 @@ impl LogCore {
         }
     }
 
-    /// Sends the current member list to the transport.
+    /// Tells the transport the current member list, and this member's standing.
     pub(super) fn update_peers(&mut self) {
         self.cx.update_peers();
+        self.cx.publish_standing();
     }
 
     /// Runs one loop iteration during startup, when a failing checkpoint does not block the WAL replay.
@@ -126,8 +130,12 @@ impl LogCore {
         self.tick(now);
         let is_established = self.membership.leadership().is_established_leader();
         if self.may(Operation::Maintain) {
+            let awaits_lineage = self.membership.found_lineage(&mut self.cx, &mut self.requests, now);
             self.requests
                 .propose_maintenance(&mut self.cx, &mut self.health, &mut self.storage, is_established, now);
+            if !awaits_lineage {
+                self.requests.propose_startup(&self.cx, is_established, now);
+            }
         }
         self.drive_raft(disk, now);
         let applying = self.apply_some(disk, now)?;
@@ -135,6 +143,7 @@ impl LogCore {
             .release_writes(&mut self.cx, &self.health, &mut self.storage, now);
         // Send the messages for what apply has proposed or committed, and take the reads that raft has confirmed.
         self.drive_raft(disk, now);
+        self.cx.lineage.store(disk, now);
         self.health.repair_mut().screen_snapshots(&mut self.cx, now);
         let states = self.states();
         let background = self.requests.writes().background();
@@ -160,6 +169,10 @@ impl LogCore {
     pub fn completed(&mut self, completion: DiskCompletion) -> Result<(), FatalError> {
         if self.cx.replica.owns(completion.token) {
             return Ok(self.cx.replica.completed(completion.token, completion.result)?);
+        }
+        if completion.token == lineage::file::TOKEN {
+            self.cx.lineage.completed(completion.result, self.cx.ticker.next());
+            return Ok(());
         }
         self.storage.completed(completion)
     }
@@ -191,6 +204,8 @@ impl LogCore {
             self.membership
                 .poll_autopilot(cx, &self.health, &mut self.requests, now);
             self.membership.report_if_asked(cx, &self.health);
+            cx.lineage.tick(&mut cx.outgoing, now);
+            cx.publish_standing();
         }
         while cx.ticker.try_tick(now) {
             if self.health.may(cx, Operation::Raft) {

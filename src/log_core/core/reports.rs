@@ -78,11 +78,11 @@ impl LogCore {
             queued_write_bytes: self.requests.writes().queued().1,
             load_percent: self.background().load_percent(),
             // During a brief election, report the published leader, by which the serve cores still admit calls.
-            leader: match node.leader() {
+            leader: match self.cx.leader() {
                 0 => self.raft_status().leader(),
                 leader => leader,
             },
-            is_leader: node.is_leader(),
+            is_leader: node.is_leader() && !self.is_outdated(),
             is_established_leader: self.membership.leadership().is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),
             is_compacting: self.cx.state.compaction_target().is_some() && self.may(Operation::Compact),
@@ -108,6 +108,7 @@ impl LogCore {
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.storage.space().shortage().cloned(),
             stall: self.storage.stall().cause().cloned(),
+            lineage_obstacle: self.cx.lineage_obstacle().map(str::to_string),
             impairment: self.health.impairment(),
             repair: self.health.repair().self_repair().status(node, now),
             repairs: self.health.repair().self_repair().count(),

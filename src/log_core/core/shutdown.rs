@@ -47,7 +47,7 @@ impl LogCore {
         if self.cx.replica.wal().is_blocked() && self.storage.checkpoints().is_out_of_space() {
             return true;
         }
-        if !self.is_drained() || self.storage.checkpoints().is_active() {
+        if !self.is_drained() || self.storage.checkpoints().is_active() || self.cx.lineage.is_storing() {
             return false;
         }
         if self.storage.checkpoints().covers(&self.cx.state) || stage == ShutdownStage::LastCheckpoint {

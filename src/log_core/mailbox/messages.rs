@@ -532,6 +532,8 @@ pub struct Status {
     pub shortage: Option<String>,
     /// Why apply is stalled, if writes have waited for a minute without progress.
     pub stall: Option<String>,
+    /// Why the member's lineage keeps it from serving.
+    pub lineage_obstacle: Option<String>,
     /// Why the member leaves its clients to the others.
     pub impairment: Option<Impairment>,
     /// Why this member is being repaired, or waits for a repair.

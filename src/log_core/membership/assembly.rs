@@ -34,7 +34,7 @@ impl Membership {
     fn connected_leader(&self, cx: &LogContext) -> u64 {
         let node = cx.replica.node_ref();
         let is_present = node.is_leader() || self.connected.is_connected(node.leader());
-        if is_present { node.leader() } else { 0 }
+        if is_present { cx.leader() } else { 0 }
     }
 
     /// Sends this member's report to the thread that waits for it in `SharedRaftStatus::reports`, if one does.

@@ -362,6 +362,7 @@ mod tests {
             "copied-fences",
             "conditions",
             "allowance-reset",
+            "lineage",
         ];
         let stored = serde_json::json!({"names": names, "members": [1, 2]});
         assert_eq!(context["clusterFeatures"], stored);

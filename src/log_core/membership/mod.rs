@@ -189,6 +189,21 @@ impl Membership {
             .set_hint_subscribers(self.hints.has_subscribers());
     }
 
+    /// On the leader: proposes the founding of a lineage if that is due. Returns whether this member waits for its
+    /// lineage, and so must not publish its attributes yet (safety rule 73).
+    pub(super) fn found_lineage(&self, cx: &mut LogContext, requests: &mut Requests, now: Duration) -> bool {
+        let members = cx.state.members();
+        let uses_feature = || self.features.usable(members).contains(ClusterFeature::Lineage);
+        if self.leadership.is_established_leader()
+            && let Some(entry) = cx.lineage.founding_entry(members, uses_feature, now)
+        {
+            requests.propose_as_leader(entry, now);
+        }
+        let leader = cx.replica.node_ref().leader();
+        let leader_founds = self.features.supports(leader, ClusterFeature::Lineage) != Some(false);
+        cx.lineage.is_awaited(members, leader_founds)
+    }
+
     pub(super) fn transfer_for_shutdown(&mut self, cx: &mut LogContext, now: Duration) -> bool {
         self.leadership.transfer_for_shutdown(cx.replica.node(), now)
     }
@@ -228,7 +243,7 @@ impl Membership {
         let leader = if is_changing {
             self.leadership.raft_status().leader()
         } else {
-            node.leader()
+            cx.leader()
         };
         self.leadership.publish_raft_status(leader, members);
     }
@@ -243,6 +258,7 @@ impl Membership {
     ) {
         let node = cx.replica.node();
         self.leadership.poll_transfer(node, &mut cx.replies, now);
+        cx.lineage.withhold_messages(node);
         let support = SupportFacts::new(node.id(), &cx.state, &self.features, &self.connected);
         if let Some(index) = support.withhold_entries(node, storage.checkpoints().store()) {
             storage.force_snapshot(cx, index, index);

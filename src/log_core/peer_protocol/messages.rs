@@ -2,6 +2,7 @@
 
 use super::validate::InvalidMessage;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::lineage::Meeting;
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use ringd_state_machine::mvcc::removed::RemovedRecords;
@@ -145,6 +146,8 @@ pub enum TransportEvent {
     Connected { id: u64, is_connected: bool },
     /// A peer has opened its message stream, and advertised the cluster features that it supports.
     Supports { id: u64, features: FeatureSet },
+    /// A process has shown its standing. If it is admitted, this precedes its messages.
+    Met(Box<Meeting>),
     /// A peer has closed all its streams, and its port refuses connections.
     Gone(u64),
     /// A snapshot has started to arrive and will need disk space.
@@ -198,6 +201,10 @@ pub enum TransportCommand {
     Checkpoint(CheckpointReport),
     /// The log core's decision on whether to install the most recently received snapshot.
     SnapshotDecided(Result<SnapshotInstallDecision, SnapshotRefusal>),
+    /// Closes the connections with a peer, which both then dial again.
+    Disconnect(u64),
+    /// Sets the former peer URLs of this member, at which a copy of it must not serve.
+    FormerUrls(Vec<String>),
     /// Updates the cluster membership.
     Members {
         /// All members except this one.

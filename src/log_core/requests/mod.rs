@@ -230,7 +230,7 @@ impl Requests {
         self.proposals.resend_lost(node, self.contact.is_current(now), now);
     }
 
-    /// Makes the member's own proposals: lease expiry, auto compaction, alarms and publishing attributes.
+    /// Makes the member's own proposals: lease expiry, auto compaction and alarms.
     pub(super) fn propose_maintenance(
         &mut self,
         cx: &mut LogContext,
@@ -250,6 +250,12 @@ impl Requests {
         if let Some(alarm) = health.repair_mut().poll_alarm(cx, now) {
             proposals.add_internal(alarm, now);
         }
+    }
+
+    /// Proposes what precedes this member's service: the raise of a recovered revision, and then its attributes.
+    pub(super) fn propose_startup(&mut self, cx: &LogContext, is_established: bool, now: Duration) {
+        let node = cx.replica.node_ref();
+        let proposals = &mut self.proposals;
         if !cx.state.standby().has_recovery_fence() {
             self.attribute_publisher
                 .poll(&cx.state, node, is_established, proposals, now);

@@ -28,10 +28,10 @@ pub type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
 pub enum StartupPolicy {
     /// Every connection stays in the listen queue. This suits a member with data, which will have a useful response.
     Hold,
-    /// Connections of peers are closed at once, and those of clients stay in the queue. Before they bootstrap, the
-    /// members of a new cluster ask each other whether the cluster exists. None of them can respond yet, so all would
-    /// otherwise wait for the timeout.
-    RefusePeers,
+    /// Connections of peers go to the responder that has the index of their socket, and those of clients stay in the
+    /// queue. This suits a member that has never run. It learns whether a cluster calls it, and its fellow founders,
+    /// which ask whether the cluster exists, need not wait for a timeout.
+    HearPeers(Vec<Arc<Responder>>),
     /// Each connection gets at most one HTTP/1 response, from the responder that has the index of its socket. This
     /// suits a member that may wait indefinitely, and must tell its peers and its supervisor why.
     Respond(Vec<Arc<Responder>>),
@@ -41,14 +41,14 @@ impl StartupPolicy {
     fn accepts(&self, placement: &ConnectionPlacement) -> bool {
         match self {
             StartupPolicy::Hold => false,
-            StartupPolicy::RefusePeers => *placement == ConnectionPlacement::FirstCore,
+            StartupPolicy::HearPeers(_) => *placement == ConnectionPlacement::FirstCore,
             StartupPolicy::Respond(_) => true,
         }
     }
 
     fn poll_interval(&self) -> Duration {
         match self {
-            StartupPolicy::Hold | StartupPolicy::RefusePeers => STARTUP_PEERS_POLL_INTERVAL,
+            StartupPolicy::Hold | StartupPolicy::HearPeers(_) => STARTUP_PEERS_POLL_INTERVAL,
             StartupPolicy::Respond(_) => STARTUP_RESPONSE_POLL_INTERVAL,
         }
     }
@@ -56,7 +56,7 @@ impl StartupPolicy {
     /// Responds to an accepted connection on a new thread, or closes it.
     fn handle(&self, listener: usize, socket: OwnedFd) {
         // The policy holds one reference to a responder, and each open connection holds another.
-        if let StartupPolicy::Respond(responders) = self
+        if let StartupPolicy::Respond(responders) | StartupPolicy::HearPeers(responders) = self
             && Arc::strong_count(&responders[listener]) <= STARTUP_CONNECTIONS_MAX
         {
             let responder = responders[listener].clone();
@@ -186,7 +186,12 @@ mod tests {
             (clients, ConnectionPlacement::AnyCore),
             (peers, ConnectionPlacement::FirstCore),
         ];
-        let early = StartupListener::start(listeners, StartupPolicy::RefusePeers).unwrap();
+        let silent = Arc::new(Responder {
+            tls: None,
+            allows_plaintext: false,
+            respond: Box::new(|_| None),
+        });
+        let early = StartupListener::start(listeners, StartupPolicy::HearPeers(vec![silent; 2])).unwrap();
         assert_ne!(
             read(peer_address, Duration::from_secs(60)),
             std::io::ErrorKind::WouldBlock

@@ -1,6 +1,7 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
 use crate::limits::transport::{MESSAGE_OVERHEAD_BYTES, PIPELINE_MESSAGE_BYTES_MAX};
+use ringd_log_core::lineage::SharedStanding;
 use ringd_state_machine::state::features::FeatureSet;
 use ringd_tls::TlsContext;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,8 @@ pub mod field {
     pub const RAFT_TO: &str = "X-Raft-To";
     /// Lists the messages of ringd's own that the reader of a stream understands. etcd ignores it.
     pub const ACCEPTS: &str = "X-Ringd-Accepts";
+    /// The sender's `Standing` as JSON. etcd ignores it.
+    pub const LINEAGE: &str = "X-Ringd-Lineage";
 }
 
 /// The name of progress hints in [`field::ACCEPTS`].
@@ -39,6 +42,8 @@ pub(crate) const PAGE_NOT_FOUND: &str = "404 page not found";
 pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 /// The body of the 412 response to a member of another cluster.
 pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+/// The body of the 412 response to a member of another lineage.
+pub(super) const LINEAGE_MISMATCH: &str = "lineage mismatch";
 
 /// This member's identity as presented to peers.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +60,7 @@ pub struct LocalMemberIdentity {
     pub features: FeatureSet,
     /// `--max-request-bytes`.
     pub request_bytes_max: usize,
+    pub standing: SharedStanding,
 }
 
 /// A peer from which this member can fetch a snapshot, a hash or a value. Offers of snapshots carry it as JSON.
@@ -212,6 +218,7 @@ mod tests {
             features: FeatureSet::ALL,
             security: None,
             request_bytes_max: 0,
+            standing: SharedStanding::default(),
         };
         let names: Vec<_> = local.fields().iter().map(|(name, _)| *name).collect();
         assert_eq!(names.len(), 5);

@@ -22,7 +22,7 @@
 //!
 //! A connection that goes silent is closed and redialed. If there are too many non-stream connections, the oldest is
 //! closed. Progress hints travel on the message stream, if the request for that stream has `X-Ringd-Accepts:
-//! progress-hints`.
+//! progress-hints`. Requests, and the responses to those for streams, have the sender's standing in `X-Ringd-Lineage`.
 
 pub mod counters;
 pub(super) mod driver;
@@ -31,6 +31,7 @@ mod outbox;
 pub mod streams;
 pub(super) mod warnings;
 
+pub use driver::serve::stream_caller;
 pub use driver::{LocalFuture, PeerMessageSink, SnapshotBody, Transport};
 pub use driver::{PeerClient, PeerRequest, PeerRequestError, PeerResponse};
 pub use ringd_log_core::peer_protocol::{codec, validate, wire};

@@ -5,34 +5,22 @@
 //! member that had this address as down.
 
 use super::shared::{Assembly, STARTING};
-use crate::resources::{ListenerKind, listener_kinds};
+use crate::resources::ListenerKind;
+use crate::security::responders;
 use ringd_api::assembly::PATH;
 use ringd_api::http::response::ListenerRole;
 use ringd_api::http::{access, waiting_response};
 use ringd_log_core::assembly::presence::Presence;
-use ringd_peers::startup::listener::{Responder, StartupPolicy};
+use ringd_peers::startup::listener::StartupPolicy;
 use ringd_rpc::http::http1::Request;
 use std::sync::Arc;
 
 pub(super) const REMOVED: &str = "this member was removed from the cluster; stop it, or restart it to join anew";
 
 pub(super) fn policy(assembly: &Arc<Assembly>) -> StartupPolicy {
-    let responder = |kind: ListenerKind| {
-        let assembly = assembly.clone();
-        Arc::new(Responder {
-            tls: kind
-                .uses_tls
-                .then(|| assembly.security.acceptor(&assembly.config.tls, kind)),
-            allows_plaintext: kind.plaintext.is_some(),
-            respond: Box::new(move |request| response(&assembly, kind, request)),
-        })
-    };
-    StartupPolicy::Respond(
-        listener_kinds(&assembly.config.listeners)
-            .into_iter()
-            .map(responder)
-            .collect(),
-    )
+    let shared = assembly.clone();
+    let respond = move |kind, request: &Request| response(&shared, kind, request);
+    StartupPolicy::Respond(responders(&assembly.config, &assembly.security, respond))
 }
 
 fn response(assembly: &Assembly, kind: ListenerKind, request: &Request) -> Option<(u16, String)> {

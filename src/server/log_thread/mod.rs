@@ -18,6 +18,7 @@ use super::{MainThreadEvent, ServerError};
 use crate::limits::SHUTDOWN_TRANSFER_POLL_INTERVAL;
 use checkpoints::CheckpointThread;
 use ringd_api::core::reads::store::MvccStoreHandle;
+use ringd_config::Config;
 use ringd_disk::disk::{Disk, DiskError};
 use ringd_flow::BackgroundBudget;
 use ringd_log_core::boot::repair::{self, RepairPlan};
@@ -26,6 +27,7 @@ use ringd_log_core::budget::LiveBudget;
 use ringd_log_core::consensus::replica::Identity;
 use ringd_log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd_log_core::limits::repair::STARTUP_REPAIRS_MAX;
+use ringd_log_core::lineage::SharedStanding;
 use ringd_log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_reactor::activity::ThreadActivity;
 use ringd_reactor::allocator::{self, WorkBurstEndDetector};
@@ -136,6 +138,8 @@ pub(crate) struct LogCoreHandles {
     pub store: Arc<MvccStoreHandle>,
     /// The published raft status.
     pub raft_status: Arc<SharedRaftStatus>,
+    /// What the transport tells the peers about this member's lineage.
+    pub standing: SharedStanding,
     /// The budget for background work.
     pub background: BackgroundBudget,
     /// The origin of the log core's clock.
@@ -146,6 +150,18 @@ pub(crate) struct LogCoreHandles {
     pub permissions: Option<Arc<Permissions>>,
     /// Activity counters of the log core.
     pub activity: ThreadActivity,
+}
+
+impl LogCoreHandles {
+    /// This member as its flags describe it.
+    pub(super) fn described_by(&self, config: &Config) -> members::Member {
+        members::Member {
+            id: self.identity.member_id,
+            name: config.member.name.clone(),
+            peer_urls: config.member.advertise_peer_urls.clone(),
+            ..members::Member::default()
+        }
+    }
 }
 
 /// The result of the log core's startup.
@@ -173,6 +189,7 @@ impl LogThread {
             identity: core.identity(),
             store: store.clone(),
             raft_status: core.raft_status().clone(),
+            standing: core.standing().clone(),
             background: core.background().clone(),
             began,
             members: core.state().members().iter().cloned().collect(),

@@ -137,6 +137,7 @@ impl PeerPort {
                         | TransportEvent::ProgressHints { .. }
                         | TransportEvent::Unreachable(_)
                         | TransportEvent::Gone(_)
+                        | TransportEvent::Met(_)
                 );
                 if early.len() < PEER_MAILBOX || !may_drop {
                     early.push(event);

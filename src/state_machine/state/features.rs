@@ -22,6 +22,8 @@ pub enum ClusterFeature {
     Conditions,
     /// A standby cluster gives each key its whole allowance over a quota when it opens.
     AllowanceReset,
+    /// Members compare their lineages. A cluster that has run without one gets it once this is on.
+    Lineage,
 }
 
 /// A cluster feature that stored state depends on, so that a member without it is kept out while it is in use.
@@ -46,7 +48,7 @@ impl From<StoredFeature> for ClusterFeature {
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 7] = [
+    pub const ALL: [ClusterFeature; 8] = [
         Self::Failover,
         Self::Quotas,
         Self::Deltas,
@@ -54,6 +56,7 @@ impl ClusterFeature {
         Self::CopiedFences,
         Self::Conditions,
         Self::AllowanceReset,
+        Self::Lineage,
     ];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
@@ -66,6 +69,7 @@ impl ClusterFeature {
             ClusterFeature::CopiedFences => "copied-fences",
             ClusterFeature::Conditions => "conditions",
             ClusterFeature::AllowanceReset => "allowance-reset",
+            ClusterFeature::Lineage => "lineage",
         }
     }
 }
@@ -132,13 +136,16 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas","deltas","standby-cluster","copied-fences","conditions","allowance-reset"]"#
+            concat!(
+                r#"["failover","quotas","deltas","standby-cluster","#,
+                r#""copied-fences","conditions","allowance-reset","lineage"]"#
+            )
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
         assert_eq!(
             read(concat!(
                 r#"["quotas","later","deltas","copied-fences","conditions","#,
-                r#""allowance-reset","standby-cluster","failover"]"#
+                r#""allowance-reset","lineage","standby-cluster","failover"]"#
             )),
             FeatureSet::ALL
         );

@@ -90,7 +90,7 @@ table! {
     /// Writes checkpoints, and rewrites corrupt parts of its files.
     Checkpoint       [y y y y y y y y y N y y N y y y y y y y y y] [y y y y]
     /// Proposes lease expiries, alarms and its own attributes.
-    Maintain         [y y y y y y y N N N y y N y N y y y y y y y] [y y y y]
+    Maintain         [y y y y y y y N N N y y N y N y y y N y y y] [y y y y]
     /// Accepts the proposals of the serve cores.
     Propose          [y y y y y y y y y y y y y y N y y y y y y y] [y y y y]
     /// Proposes delta entries.
@@ -103,7 +103,7 @@ table! {
     /// corruption may lie outside the live pages.
     LeaderSnapshot   [y y y y y N y y y N y y N y y y y y y y y y] [y y y y]
     /// Gives a peer its hash.
-    PeerHash         [y y y y y N N N N N y y y y y y y y y y y y] [y y y y]
+    PeerHash         [y y y y y N N N N N y y y y y y y y N y y y] [y y y y]
 
     //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
     /// Completes the handshakes of gRPC's balancers. A member that refuses waits briefly first, and then also refuses

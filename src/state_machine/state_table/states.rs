@@ -66,8 +66,8 @@ states! {
     Departing 'G' "this member is leaving its cluster; use another member";
     /// The member has proof of its removal, and votes only until the other members know of the removal too.
     Removed 'X' "this member was removed from its cluster; use another member";
-    /// Another cluster serves in the place of the member's own, or the member leads alone and has not looked for such a
-    /// cluster yet.
+    /// Another cluster or lineage serves in the place of the member's own, or the member leads alone and has not looked
+    /// for such a cluster yet.
     Contested 'O' "another cluster may have this member's seats; see its /readyz";
     /// A serve core spins or is blocked (safety rule 67). The others go on serving.
     ServeCoreStuck 'W' "a serve core of this member is stuck; restart the member";

@@ -45,7 +45,7 @@ fn feature_is_stored_and_reported() {
     };
     let features = concat!(
         r#""ClusterFeatures":["failover","quotas","deltas","standby-cluster","#,
-        r#""copied-fences","conditions","allowance-reset"]"#
+        r#""copied-fences","conditions","allowance-reset","lineage"]"#
     );
     assert!(status("json")[0].contains(features));
     assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover"));

@@ -39,6 +39,7 @@ mod large_entries;
 mod leaderless_and_learner;
 mod lease_outages;
 mod lifecycle;
+mod lineage;
 mod locks;
 mod log_lines;
 mod manual;

@@ -5,6 +5,8 @@
 mod checkers;
 #[rustfmt::skip]
 mod cluster;
+#[rustfmt::skip]
+mod lineage;
 mod linearizability;
 #[rustfmt::skip]
 mod member;

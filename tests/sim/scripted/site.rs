@@ -3,7 +3,7 @@
 use ringd_injected_bugs::ServerBug::{self, *};
 use ringd_sim::cluster::InjectedBug;
 use ringd_sim::cluster::site::Incident::{self, *};
-use ringd_sim::cluster::site::{UnknownPeer, run};
+use ringd_sim::cluster::site::{Act, UnknownPeer, run};
 use ringd_sim::driver::SimulationSuite;
 
 const SUITE: SimulationSuite = SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted" };
@@ -14,6 +14,12 @@ fn assert_passes(incidents: &[Incident]) {
 
 fn assert_detected(bug: ServerBug, expected: &str, incidents: &[Incident]) {
     SUITE.assert_detects(InjectedBug::Server(bug), expected, |seed, bug| run(seed, bug, incidents));
+}
+
+/// The lineages prevent the same fault, so the bug shows only among members of a release that has none.
+fn assert_detected_without_lineages(bug: ServerBug, expected: &str, incidents: &[Incident]) {
+    assert_passes(incidents);
+    assert_detected(bug, expected, &[&[Do(Act::Downgrade)], incidents].concat());
 }
 
 #[test]
@@ -34,7 +40,7 @@ fn bootstrap_despite_the_calls_of_a_cluster_is_detected() {
 
 #[test]
 fn serving_beside_a_cluster_that_returns_is_detected() {
-    assert_detected(IgnoresRivals, "two clusters are ready", &[
+    assert_detected_without_lineages(IgnoresRivals, "two clusters are ready", &[
         Scale(3), Settle, Scale(1), Roll, Lose(1), Settle, ExpectReady,
         Scale(3), Run(20_000), Roll, Obey, ExpectReady,
     ]);
@@ -42,14 +48,14 @@ fn serving_beside_a_cluster_that_returns_is_detected() {
 
 #[test]
 fn recovery_beside_a_restored_cluster_is_detected() {
-    assert_detected(RecoversBesideCluster, "recovers beside the ready cluster", &[
+    assert_detected_without_lineages(RecoversBesideCluster, "recovers beside the ready cluster", &[
         Scale(3), Settle, Save, RestoreExcept(3), Run(5_000), Start(3), Obey, ExpectReady,
     ]);
 }
 
 #[test]
 fn leading_alone_on_a_volume_from_before_the_growth_is_detected() {
-    assert_detected(IgnoresRivals, "two clusters are ready", &[
+    assert_detected_without_lineages(IgnoresRivals, "two clusters are ready", &[
         Scale(1), Settle, Save, Scale(3), Settle,
         Split(1), Revert(1), Run(20_000), Heal, Run(15_000), Roll, Obey, ExpectReady,
     ]);

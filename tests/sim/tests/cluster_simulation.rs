@@ -110,6 +110,13 @@ fn cluster_invariants_hold_with_an_operator() {
 }
 
 #[test]
+fn cluster_invariants_hold_with_lineages() {
+    SUITE
+        .run(40, |seed| site::run(seed, InjectedBug::None, &site::draw_acts(seed)))
+        .covers(counters! { acknowledged bootstraps replaced_volumes restores recoveries moves refused_starts });
+}
+
+#[test]
 fn cluster_invariants_hold_with_quotas() {
     simulate(8, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])
         .covers(counters! { acknowledged quota_refusals crashes })

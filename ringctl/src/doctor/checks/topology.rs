@@ -19,6 +19,13 @@ const SPLIT: Condition = Condition {
            Restore all members from it with the same --initial-cluster, or replace those that left it.",
     runbook: "docs/runbooks/restore-cluster.md",
 };
+const OUTDATED: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A member yields to another cluster",
+    cure: "It keeps its data, and serves nothing. Unless the other cluster is the mistake, set that data aside and \
+           replace the member.",
+    runbook: "docs/runbooks/outdated-member.md",
+};
 const DISCONNECTED: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member cannot reach a peer",
@@ -45,6 +52,9 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 pub(super) fn cluster(exam: &Examination, outcome: &mut Outcome) {
     for evidence in &exam.cluster_probe.other_clusters {
         outcome.add(SPLIT, evidence.clone());
+    }
+    for evidence in &exam.cluster_probe.contested {
+        outcome.add(OUTDATED, evidence.clone());
     }
     outcome.gaps.clone_from(&exam.cluster_probe.problems);
     outcome.each(exam, SPLIT, |seen| {

@@ -124,6 +124,11 @@ impl ConnectionRegistry {
     /// Closes all connections and rejects new ones.
     pub(super) fn close(&self) {
         self.closed.set(true);
+        self.disconnect();
+    }
+
+    /// Closes all connections.
+    pub(super) fn disconnect(&self) {
         self.open.borrow().values().for_each(OpenConnection::shutdown);
     }
 }

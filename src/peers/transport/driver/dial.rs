@@ -4,11 +4,12 @@ use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::wait;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_TIMEOUT, RAFT_RESPONSE_BYTES_MAX};
 use crate::transport::identity::{
-    CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMemberIdentity, request_head, truncated,
+    CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LINEAGE_MISMATCH, LocalMemberIdentity, field, request_head, truncated,
 };
 use bytes::Bytes;
 use ringd_config::values::{NetAddress, uses_tls};
 use ringd_log_core::assembly::presence::proves_removal;
+use ringd_log_core::lineage::Mismatch;
 use ringd_reactor::serve::{self, SocketStream};
 use ringd_rpc::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
 use std::io;
@@ -28,9 +29,11 @@ pub(crate) enum DialError {
     Removed,
     #[error("peer does not know this member; it may not have applied the member add yet")]
     Unknown,
-    /// The peer rejects this member's version or cluster ID.
+    /// The peer rejects this member's version, cluster ID or lineage.
     #[error("peer rejected the request: {0}")]
     Refused(String),
+    #[error("refused the peer, because {0}")]
+    Lineage(Mismatch),
     #[error("unexpected HTTP status {status}: {text}")]
     Status { status: u16, text: String },
     #[error("peer version {0:?} does not support this stream type")]
@@ -45,10 +48,10 @@ pub(crate) enum DialError {
 impl DialError {
     /// Whether the peer was reached and rejected the request, which rules out a network problem.
     pub(crate) fn is_rejection(&self) -> bool {
-        use DialError::{NoStreams, Refused, Removed, Snapshot, Status, Unknown};
+        use DialError::{Lineage, NoStreams, Refused, Removed, Snapshot, Status, Unknown};
         matches!(
             self,
-            Removed | Unknown | Refused(_) | Status { .. } | NoStreams(_) | Snapshot(_)
+            Removed | Unknown | Refused(_) | Lineage(_) | Status { .. } | NoStreams(_) | Snapshot(_)
         )
     }
 }
@@ -119,10 +122,13 @@ impl OutgoingConnection {
         local: &LocalMemberIdentity,
         more: &[(&str, String)],
     ) -> Result<(), DialError> {
-        self.send(self.request_head(request_line, local, more).as_bytes()).await
+        let standing = local.standing.get().encode().map(|json| (field::LINEAGE, json));
+        let more = Vec::from_iter(more.iter().cloned().chain(standing));
+        self.send(self.request_head(request_line, local, &more).as_bytes())
+            .await
     }
 
-    /// The text that [`Self::send_head`] sends.
+    /// The text that [`Self::send_head`] sends, without this member's standing.
     pub(super) fn request_head(
         &self,
         request_line: &str,
@@ -190,7 +196,7 @@ impl OutgoingConnection {
                 DialError::Removed
             }
             (404, _) => DialError::Unknown,
-            (412, INCOMPATIBLE_VERSION | CLUSTER_ID_MISMATCH) => DialError::Refused(text),
+            (412, INCOMPATIBLE_VERSION | CLUSTER_ID_MISMATCH | LINEAGE_MISMATCH) => DialError::Refused(text),
             (status, text) => DialError::Status {
                 status,
                 text: truncated(text),

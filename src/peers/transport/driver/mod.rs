@@ -10,6 +10,8 @@ mod client;
 mod clock;
 mod connections;
 pub(crate) mod dial;
+mod former;
+mod meetings;
 pub(crate) mod peer;
 mod picker;
 mod pipeline;
@@ -35,6 +37,7 @@ use crate::limits::transport::{LEARNED_MAX, PIPELINE_MESSAGE_BYTES_MAX, URLS_MAX
 use crate::startup::gate::StartupGate;
 use raft::eraftpb::{Message, MessageType};
 use ringd_config::values::NetAddress;
+use ringd_log_core::lineage::Meeting;
 use ringd_reactor::serve::{self as core, SocketStream};
 use ringd_rpc::http::http1::{Connection, Request};
 use ringd_state_machine::state::features::{FeatureSet, StoredFeature};
@@ -65,6 +68,10 @@ pub trait PeerMessageSink {
     fn connected(&self, _id: u64, _is_connected: bool) {}
     /// A peer has advertised the cluster features that it supports.
     fn supports(&self, _id: u64, _features: FeatureSet) {}
+    /// A process has shown its standing. Returns false if the report was dropped.
+    fn met(&self, _meeting: Meeting) -> bool {
+        true
+    }
     /// A peer has closed all its streams, and its port refuses connections.
     fn gone(&self, _id: u64) {}
     /// A snapshot transfer succeeded or failed (raft's `report_snapshot`).
@@ -110,13 +117,16 @@ pub(crate) struct TransportState {
     startup: StartupGate,
     /// Incoming connections.
     served: Rc<ConnectionRegistry>,
-    /// Connections to the sources of native snapshots, which this member may not know as members yet.
+    /// Connections to the sources of native snapshots, which this member may not know as members yet, and to
+    /// its former peer URLs.
     pub fetches: Rc<ConnectionRegistry>,
     /// Memory held by request bodies that are still being received.
     body_bytes: Cell<usize>,
     warnings: PeerWarnings,
     /// Peers that have reported this member's removal.
     removed_by: RefCell<BTreeSet<u64>>,
+    /// The peer URLs that this member has had before its last move.
+    former_urls: RefCell<Vec<String>>,
 }
 
 impl TransportState {
@@ -216,6 +226,7 @@ impl Transport {
                 required_features: Cell::default(),
                 warnings: PeerWarnings::default(),
                 removed_by: RefCell::default(),
+                former_urls: RefCell::default(),
             }),
         };
         let security = transport.inner.local.security.clone();
@@ -336,6 +347,13 @@ impl Transport {
             stays
         });
         inner.startup.open();
+    }
+
+    /// Closes the connections with a peer, which both then dial again.
+    pub(crate) fn disconnect(&self, id: u64) {
+        if let Some(peer) = self.find(id) {
+            peer.connections.disconnect();
+        }
     }
 
     /// Whether a request's path is one that the transport serves.

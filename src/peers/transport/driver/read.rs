@@ -90,6 +90,7 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
     ];
     exchange.send_head(&line, local, &fields).await?;
     let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
+    peer.inner.meet_responder(peer.id, &head)?;
     let header = |name: &str| head.get(&name.to_ascii_lowercase());
     if head.status == 404 && header(field::VERSION).is_some() {
         // The peer does not know this member yet, so only this response shows its features. The log core needs them

@@ -68,6 +68,11 @@ fn self_assembling_members_move_to_new_addresses_and_lose_nothing() {
 }
 
 #[test]
+fn member_that_missed_a_restore_joins_the_restored_cluster() {
+    rehearse("outdated-member");
+}
+
+#[test]
 fn longer_timeout_ends_frequent_elections() {
     rehearse("frequent-elections");
 }

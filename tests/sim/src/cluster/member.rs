@@ -102,6 +102,8 @@ pub struct Member {
     pub is_diverged: bool,
     /// Whether it has recorded that the members' data differs.
     pub difference: Option<ringd_log_core::peer_protocol::hashes::Difference>,
+    /// The former peer URLs that its process calls.
+    pub former_urls: Vec<String>,
     /// The WALs that startups have replaced.
     pub replaced_wals: u64,
     canary: InjectedBug,
@@ -123,6 +125,8 @@ pub struct LoopIterationOutput {
     /// Requests for the values of a key.
     pub queries: Vec<VersionQuery>,
     pub comparison: Option<HashRequest>,
+    /// The peers whose connections are to be closed.
+    pub disconnects: Vec<u64>,
     /// The fatal condition that stopped the log core, if any.
     pub end: Option<FatalError>,
 }
@@ -193,6 +197,7 @@ impl ClusterConfig {
             member_id: id,
         });
         boot.member = member_record(id);
+        boot.member.client_urls = vec![format!("http://member{id}:2379")];
         boot.initial_members = initial_members.iter().copied().map(member_record).collect();
         boot.readers = ActiveReadRevisions::new(1);
         boot.replica.pre_vote = self.pre_vote;
@@ -261,6 +266,7 @@ impl Member {
             corrupt_spare_sectors: Vec::new(),
             is_diverged: false,
             difference: None,
+            former_urls: Vec::new(),
             replaced_wals: 0,
             canary: plan.canary,
             sync_us: 0,
@@ -470,6 +476,7 @@ impl Member {
 
     fn clear_volatile_state(&mut self) {
         self.core = None;
+        self.former_urls.clear();
         self.inbox.clear();
         self.requests.clear();
         for (id, renewer) in std::mem::take(&mut self.renewers) {
@@ -559,6 +566,7 @@ impl Member {
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         let (mut messages, mut snapshots, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
         let (mut queries, mut comparison) = (Vec::new(), None);
+        let mut disconnects = Vec::new();
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
@@ -570,6 +578,8 @@ impl Member {
                 TransportCommand::FetchVersions(query) => queries.push(query),
                 TransportCommand::CompareHashes(request) => comparison = Some(request),
                 TransportCommand::RecordDifference(difference) => self.difference = difference,
+                TransportCommand::FormerUrls(urls) => self.former_urls = urls,
+                TransportCommand::Disconnect(id) => disconnects.push(id),
                 TransportCommand::Checkpoint(_)
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}
@@ -592,6 +602,7 @@ impl Member {
             repairs,
             queries,
             comparison,
+            disconnects,
             end,
         }
     }

@@ -139,7 +139,9 @@ impl Cluster {
                         | TransportCommand::FetchVersions(_)
                         | TransportCommand::RecordDifference(_)
                         | TransportCommand::Members { .. }
-                        | TransportCommand::ProgressHints { .. } => {}
+                        | TransportCommand::ProgressHints { .. }
+                        | TransportCommand::Disconnect(_)
+                        | TransportCommand::FormerUrls(_) => {}
                     }
                 }
             }

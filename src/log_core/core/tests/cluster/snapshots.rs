@@ -267,7 +267,7 @@ fn member_that_lags_too_far_gets_a_snapshot() {
         .disk
         .list(Path::new("/data/member/snap"));
     let names = names.unwrap();
-    let is_permanent = |name: &String| name == "db" || name.starts_with("last-wal-");
+    let is_permanent = |name: &String| name == "db" || name == "lineage" || name.starts_with("last-wal-");
     assert!(names.iter().all(is_permanent), "{names:?}");
     let sent = TransportEvent::SnapshotSent { id: 3, received: true };
     let harness = cluster.up.get_mut(&leader).unwrap();

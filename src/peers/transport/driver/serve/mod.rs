@@ -10,18 +10,21 @@ use super::served::{IncomingConnection, ShortHttpResponse};
 use super::{TransportState, write};
 use crate::limits::transport::{BODIES_MESSAGES_MAX, SERVED_CONNECTIONS_MAX};
 use crate::transport::identity::{
-    DELTAS_PIPELINE_PATH, NATIVE_PATH, PAGE_NOT_FOUND, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id,
-    truncated,
+    DELTAS_PIPELINE_PATH, LINEAGE_MISMATCH, NATIVE_PATH, PAGE_NOT_FOUND, PROGRESS_HINTS, PeerCompatibilityError, field,
+    parse_id, truncated,
 };
 use crate::transport::outbox::PeerChannelKind;
 use crate::transport::streams::StreamExtensions;
 use raft::eraftpb::Message;
+use ringd_log_core::lineage::{Contact, Standing};
 use ringd_log_core::peer_protocol::{validate, wire};
 use ringd_rpc::http::http1::Request;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+const STREAM_PATH: &str = "/raft/stream/";
 
 /// Whether a path belongs to the raft transport.
 pub(super) fn is_raft_path(path: &str) -> bool {
@@ -68,7 +71,7 @@ async fn route(
         }
         "/raft/probing" => probing(served).await,
         "/raft/snapshot" => snapshot::receive(inner, served, request).await,
-        path if path.starts_with("/raft/stream/") => stream(inner, served, request, registration).await,
+        path if path.starts_with(STREAM_PATH) => stream(inner, served, request, registration).await,
         path => match inner.native_routes.get().filter(|_| path.starts_with(NATIVE_PATH)) {
             Some(routes) => routes.handle(inner, served, request).await,
             None => finish(served, ShortHttpResponse::error(404, PAGE_NOT_FOUND)).await,
@@ -105,8 +108,8 @@ pub(crate) fn sender(request: &Request) -> String {
     header(request, field::FROM).map_or_else(|| "unknown".to_string(), truncated)
 }
 
-/// The checks shared by pipeline and snapshot requests: method, version and cluster ID. Adds an unknown sender as a
-/// remote.
+/// The checks shared by pipeline and snapshot requests: method, version, cluster ID and lineage. Adds an unknown
+/// sender as a remote.
 pub(crate) fn admit(inner: &Rc<TransportState>, request: &Request) -> Result<(), ShortHttpResponse> {
     if request.method != "POST" {
         return Err(not_allowed("POST"));
@@ -128,8 +131,35 @@ pub(crate) fn check_compatible(inner: &TransportState, request: &Request) -> Res
                 PeerCompatibilityError::Cluster { .. } => "request cluster ID mismatch",
             };
             inner.warn(&sender(request), event, &incompatible);
+            // A member that calls its former address does not take this one for a peer.
+            if let Some((from, _, standing)) = stream_caller(request).filter(|(from, to, _)| from != to) {
+                inner.report(from, Contact::OtherCluster, standing);
+            }
             ShortHttpResponse::error(412, incompatible.text())
-        })
+        })?;
+    let id = header(request, field::FROM).and_then(parse_id).unwrap_or(0);
+    let standing = standing_of(request);
+    // Any other lineage may have removed a member that has the same ID as the caller.
+    let is_removed = inner.is_removed(id) && inner.local.standing.get().is_recovered_from(&standing);
+    match inner.check_lineage(id, standing) {
+        Err(_) if is_removed && request.path().starts_with(STREAM_PATH) => Ok(()),
+        Err(mismatch) => {
+            inner.warn(&sender(request), "request lineage mismatch", &mismatch);
+            Err(ShortHttpResponse::error(412, LINEAGE_MISMATCH))
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+fn standing_of(request: &Request) -> Standing {
+    Standing::decode(header(request, field::LINEAGE))
+}
+
+/// The sender, the addressee and the sender's standing, if this is a request for a raft stream.
+pub fn stream_caller(request: &Request) -> Option<(u64, u64, Standing)> {
+    let id = |name| header(request, name).and_then(parse_id);
+    let caller = (id(field::FROM)?, id(field::RAFT_TO)?, standing_of(request));
+    request.path().starts_with(STREAM_PATH).then_some(caller)
 }
 
 fn with_cluster_id(inner: &TransportState, response: ShortHttpResponse) -> ShortHttpResponse {
@@ -249,7 +279,11 @@ pub(crate) fn validate_message(
     } else {
         validate::stateless(message, inner.local.member_id, from)
     };
-    let Err(refusal) = checked else { return Ok(()) };
+    let refusal = match checked {
+        Ok(()) if inner.report_admitted(message.from, standing_of(request)) => return Ok(()),
+        Ok(()) => "receiving buffer is full".to_string(),
+        Err(invalid) => invalid.to_string(),
+    };
     inner.counters.of(message.from).received_failures.add_shared(1);
     inner.warn(&sender(request), "failed to process Raft message", &refusal);
     // Like etcd, return 500 for every rejected raft message, although etcd's code intends 403 for some.
@@ -267,10 +301,12 @@ async fn stream(
     }
     let version = inner.local.version;
     let cluster = format!("{:x}", inner.local.cluster_id);
+    let standing = inner.local.standing.get().encode();
     let (channel, peer) = match admit_stream(inner, request) {
         Ok(admitted) => admitted,
         Err(response) => {
             let mut response = response.with(field::VERSION, version);
+            response.fields.extend(standing.map(|json| (field::LINEAGE, json)));
             if header(request, field::ACCEPTS).is_some() {
                 // A member that is joining opens no stream before it has entries, so only this response advertises its
                 // features.
@@ -281,7 +317,8 @@ async fn stream(
         }
     };
     // Requests for a raft stream have no request body; any further input is treated as the end of the stream.
-    let fields = [(field::VERSION, version), (field::CLUSTER_ID, cluster.as_str())];
+    let mut fields = vec![(field::VERSION, version), (field::CLUSTER_ID, cluster.as_str())];
+    fields.extend(standing.as_deref().map(|json| (field::LINEAGE, json)));
     served.begin(&fields).await.ok()?;
     // The connection moves from the registry of incoming connections to that of its peer.
     registration.unregister();
@@ -328,12 +365,20 @@ fn admit_stream(
             "rejected stream from remote peer because it was removed",
         );
     }
+    let to = header(request, field::RAFT_TO).unwrap_or_default();
+    let is_addressed = to == format!("{:x}", inner.local.member_id);
+    if is_addressed && id == inner.local.member_id {
+        // The caller is this member at another address, and has only come for its standing.
+        return Err(ShortHttpResponse::error(404, "error sender not found"));
+    }
+    if is_addressed && !inner.report_admitted(id, standing_of(request)) {
+        return refuse(503, "receiving buffer is full", "rejected stream from remote peer");
+    }
     let Some(peer) = inner.member(id) else {
         inner.add_remote(id, header(request, field::PEER_URLS).unwrap_or_default());
         return refuse(404, "error sender not found", "failed to find remote peer in cluster");
     };
-    let to = header(request, field::RAFT_TO).unwrap_or_default();
-    if to != format!("{:x}", inner.local.member_id) {
+    if !is_addressed {
         log_id_mismatch(inner, id, &truncated(to));
         return Err(ShortHttpResponse::error(412, "to field mismatch"));
     }

@@ -26,6 +26,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use prost::Message;
 use ringd_config::assembly::RestoredRevision;
+use ringd_disk::crc::{crc32c, crc32c_append};
 use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_proto::ringdpb::{Fence, StandbyState};
 use ringd_storage::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
@@ -108,6 +109,10 @@ pub struct EtcdDbImportSummary {
     pub skipped: Vec<String>,
     /// Whether the page file has quotas by prefix.
     pub has_quotas: bool,
+    /// After a restore: a digest of the data and of the choice of the revision, whatever file they were read from.
+    pub digest: u64,
+    /// After a restore: a member of the backup's cluster, or 0 if the backup names none.
+    pub source_member: u64,
 }
 
 /// An in-progress import of an etcd database file into a page file.
@@ -166,6 +171,9 @@ struct ImportedStoreMetadata {
     standby: Option<(Bytes, i64)>,
     /// Whether the members' records show that the stored state of a standby cluster or of fences is in force.
     enforces_standby: bool,
+    /// The sum of the checksums of the restored pairs, which does not depend on the order of the buckets.
+    digest: u64,
+    source_member: u64,
 }
 
 /// The imported MVCC records and metadata that are buffered until the next checkpoint writes them.
@@ -433,6 +441,7 @@ impl PageFileBuilder {
         let Some(quotas) = self.metadata.quotas.take().filter(|_| self.metadata.enforces_quotas) else {
             return false;
         };
+        self.metadata.add_to_digest(names::QUOTAS, &quotas);
         let meta = self.batch.trees.entry(TreeId::Meta).or_default();
         meta.insert(names::QUOTAS.to_vec(), Some(quotas));
         true
@@ -489,6 +498,14 @@ impl PageFileBuilder {
             };
             self.batch.put(TreeId::Members, &Row::Member(member));
         }
+        let StateMachineMetadata {
+            revision,
+            compact_revision,
+            ..
+        } = self.fields();
+        let revisions = [revision, compact_revision].map(i64::to_be_bytes);
+        self.metadata
+            .add_to_digest(&[is_fenced.into()], revisions.as_flattened());
         if let Some((state, _)) = self.metadata.kept_standby() {
             self.batch.insert(TreeId::Meta, names::STANDBY, state);
         }
@@ -511,6 +528,8 @@ impl PageFileBuilder {
             rows: self.metadata.rows,
             skipped: std::mem::take(&mut self.metadata.skipped),
             has_quotas,
+            digest: self.metadata.digest,
+            source_member: self.metadata.source_member,
         })
     }
 
@@ -588,6 +607,7 @@ impl EtcdDbImportBatch {
     ) -> Result<(), &'static str> {
         if bucket == names::KEY {
             if let Some(record) = metadata.decoder.decode(key, value)? {
+                metadata.add_to_digest(key, value);
                 self.bytes += record.key.len() + record.value.len() + size_of::<KeyVersionToStore>();
                 self.records.push(record);
             }
@@ -633,6 +653,10 @@ impl EtcdDbImportBatch {
         let Some(tree) = metadata.row(row)? else {
             return Ok(());
         };
+        // The compact revision counts once, however far its compaction had come.
+        if tree != TreeId::Meta || bucket == names::AUTH {
+            metadata.add_to_digest(key, value);
+        }
         match tree {
             TreeId::Users | TreeId::Roles => self.insert(tree, &stored_key(key), value),
             _ if key.len() > KEY_MAX_BYTES => return Err("a key that is too long for a page file"),
@@ -658,6 +682,9 @@ impl ImportedStoreMetadata {
         );
         if self.new_members.is_some() || !self.replaces_membership {
             self.note_features(&row);
+        }
+        if let Row::Member(member) = &row {
+            self.source_member = member.id;
         }
         if self.replaces_membership && describes_old_cluster {
             return Ok(None);
@@ -696,6 +723,14 @@ impl ImportedStoreMetadata {
                 _ => return Ok(None),
             },
         }))
+    }
+
+    fn add_to_digest(&mut self, key: &[u8], value: &[u8]) {
+        if self.new_members.is_some() {
+            let of_key = crc32c(key);
+            let of_pair = crc32c_append(of_key, value);
+            self.digest = self.digest.wrapping_add(u64::from(of_key) << 32 | u64::from(of_pair));
+        }
     }
 
     /// Notes the features that a member's record shows to be in force.

@@ -13,7 +13,9 @@ impl Site {
     pub fn obey(&mut self) -> Result<(), String> {
         let has_stood = |host: &usize| {
             let process = &self[*host].process;
-            let advises = process.obstacle.is_some() || matches!(process.phase, Phase::Removed | Phase::Failing);
+            let advises = process.obstacle.is_some()
+                || self[*host].standing().is_outdated
+                || matches!(process.phase, Phase::Removed | Phase::Failing);
             advises && self.now_us >= process.obstacle_us.max(self.obeyed_us) + READING_US
         };
         let advisers = Vec::from_iter(OWN.filter(has_stood));
@@ -31,6 +33,7 @@ impl Site {
         }
         let host = advisers[self.random.below(advisers.len() as u64) as usize];
         match self[host].process.obstacle.clone() {
+            _ if self[host].standing().is_outdated => self.move_data_away(host),
             // It has lost entries. Its advice begins with `member remove`, which needs a quorum.
             None if self[host].process.phase == Phase::Failing && self.ready_leader().is_some() => {
                 self.mount(host, None)

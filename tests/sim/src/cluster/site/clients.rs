@@ -82,11 +82,13 @@ impl Site {
             Reply::Applied { token, outcome, .. } if outcome.result.is_ok() => {
                 self.stats.acknowledged += 1;
                 self.truth.writes.insert(token);
+                self[host].process.writes.push(token);
             }
             Reply::Checkpointed { .. } => self.request(host, |token| Request::NewestCheckpoint { token }),
             Reply::NewestCheckpoint { checkpoint, .. } => {
                 let (root, removed) = *checkpoint;
-                self.backup = Some(self.export(host, EtcdDbExporter::new(root, removed))?);
+                self.backups
+                    .push(self.export(host, EtcdDbExporter::new(root, removed))?);
             }
             _ => {}
         }

@@ -6,6 +6,9 @@ use ringd_log_core::assembly::known_peers::KnownPeers;
 use ringd_log_core::assembly::obstacle::Obstacle;
 use ringd_log_core::assembly::presence::{BootstrapFlags, JoiningMember, Presence, Seat};
 use ringd_log_core::core::LogCore;
+use ringd_log_core::lineage::Standing;
+use ringd_log_core::lineage::first_start::NewDirectory;
+use ringd_state_machine::state::features::ClusterFeature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -19,11 +22,31 @@ pub struct Host {
     /// `--initial-cluster` and `--initial-cluster-token`.
     pub list: Vec<usize>,
     pub token: &'static str,
+    pub mode: Mode,
+    pub forces_new_cluster: bool,
+    /// The restore of its volume, until it has served.
+    pub restoration: Option<Restoration>,
     pub process: Process,
     pub known_peers: KnownPeers,
     /// When the supervisor starts the next process.
     pub restart_us: Option<u64>,
     pub image: Option<FaultyDisk>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Restoration {
+    /// The number of members in the restored cluster.
+    pub size: usize,
+    /// The host's startups before the restore.
+    pub lifetimes: u64,
+}
+
+/// `--initial-cluster-state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Auto,
+    New,
+    Existing,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,6 +56,8 @@ pub enum Phase {
     /// It exits at every startup.
     Failing,
     Joining(JoiningMember),
+    /// It would be the only voter of a new cluster, and waits for calls.
+    Listening(NewDirectory),
     Member,
     Removed,
 }
@@ -57,6 +82,8 @@ pub struct Process {
     /// While it is ready, the host of its leader, which identifies its cluster even after a fork.
     pub ready_under: Option<usize>,
     pub ready_us: u64,
+    /// The writes that it has acknowledged.
+    pub writes: Vec<u64>,
 }
 
 pub fn seat(host: usize) -> Seat {
@@ -79,11 +106,20 @@ impl Host {
 
     pub fn presence(&self) -> Option<Presence> {
         match &self.process.phase {
-            Phase::Down | Phase::Failing => None,
+            _ if self.mode != Mode::Auto => None,
+            Phase::Down | Phase::Failing | Phase::Listening(_) => None,
             Phase::Joining(joining) => Some(Presence::Joining(joining.clone())),
             Phase::Member => Some(Presence::Member(self.core()?.member_report())),
             Phase::Removed => Some(Presence::Removed),
         }
+    }
+
+    /// What it tells its peers about its lineage. An earlier release tells them nothing.
+    pub fn standing(&self) -> Standing {
+        let core = self
+            .core()
+            .filter(|_| self.member.features().contains(ClusterFeature::Lineage));
+        core.map(|core| core.standing().get()).unwrap_or_default()
     }
 
     pub fn is_supervised(&self) -> bool {
@@ -112,7 +148,7 @@ impl Host {
     }
 
     pub fn knows(&self, host: usize) -> bool {
-        self.list.contains(&host) || self.dials(host)
+        self.mode == Mode::Auto && self.list.contains(&host) || self.dials(host)
     }
 
     /// The host that gets its messages for the member `id`.

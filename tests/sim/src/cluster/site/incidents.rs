@@ -1,5 +1,6 @@
 //! The events of a run, and their random choice.
 
+use super::acts::Act;
 use crate::driver::stream;
 use Incident::*;
 use ringd_disk::medium::SeededRng;
@@ -36,6 +37,7 @@ pub enum Incident {
     Heal,
     /// An unknown peer calls for a while.
     Visit(UnknownPeer),
+    Do(Act),
     /// Runs for these milliseconds.
     Run(u64),
     /// Runs until a host is a learner, or for a limited time.
@@ -61,7 +63,7 @@ pub enum UnknownPeer {
 
 const STATUSES: [u16; 12] = [403, 403, 403, 410, 410, 200, 301, 401, 404, 412, 502, 503];
 
-fn pick<T: Copy>(random: &mut SeededRng, choices: &[T]) -> T {
+pub fn pick<T: Copy>(random: &mut SeededRng, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }
 

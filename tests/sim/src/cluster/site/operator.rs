@@ -5,6 +5,7 @@ use super::host::{ALL, OWN, UNKNOWN_PEER};
 use super::incidents::{Incident, UnknownPeer};
 use super::state::{PROBE_INTERVAL_US, Site, TICK_US, TOKEN};
 use super::volumes::{restore, writes_on};
+use ringd_config::assembly::RestoredRevision;
 use ringd_disk::faulty::FaultyDisk;
 use ringd_log_core::consensus::replica::Identity;
 use ringd_log_core::core::LogCore;
@@ -40,6 +41,7 @@ impl Site {
                 }
             }
             Incident::Visit(unknown_peer) => self.visit(unknown_peer)?,
+            Incident::Do(act) => self.act(act)?,
             Incident::Run(time_ms) => self.run_for(1_000 * time_ms)?,
             Incident::AwaitLearner(host) => self.await_learner(host)?,
             Incident::Settle => self.settle(|_| Ok(()))?,
@@ -125,7 +127,7 @@ impl Site {
         Ok(())
     }
 
-    fn take_image(&mut self, host: usize) -> FaultyDisk {
+    pub fn take_image(&mut self, host: usize) -> FaultyDisk {
         let seed = self.random.bits();
         self[host].member.disk.after_power_cut(seed)
     }
@@ -142,6 +144,7 @@ impl Site {
 
     pub fn mount(&mut self, host: usize, image: Option<FaultyDisk>) {
         self.stop(host);
+        self[host].restoration = None;
         self[host].member.disk = image.unwrap_or_else(|| FaultyDisk::new(self.random.bits()));
         self.start(host);
     }
@@ -165,7 +168,7 @@ impl Site {
     }
 
     pub fn restore_except(&mut self, absent: usize) -> Result<(), String> {
-        let backup = self.backup.clone().ok_or("there is no backup")?;
+        let backup = self.backups.last().cloned().ok_or("there is no backup")?;
         self.check_copies()?;
         self.truth.writes.clear();
         self.stats.restores += 1;
@@ -173,7 +176,9 @@ impl Site {
         OWN.for_each(|host| self.stop(host));
         for host in (1..=self.size).filter(|host| *host != absent) {
             self.relist(host, self.size);
-            restore(&mut self[host], host, &backup, &token).map_err(|error| format!("failed to restore: {error}"))?;
+            let revision = RestoredRevision::BumpedBy(1_000_000_000);
+            restore(&mut self[host], host, &backup, &token, revision)
+                .map_err(|error| format!("failed to restore: {error}"))?;
         }
         Ok(())
     }
@@ -224,6 +229,6 @@ impl Site {
             };
             address = 1 + self.random.below(ALL.count() as u64) as usize;
         }
-        self.accept_stream(host, u64::MAX, caller, address);
+        self.accept_stream(host, u64::MAX, caller, self[UNKNOWN_PEER].standing(), address);
     }
 }

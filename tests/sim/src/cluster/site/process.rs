@@ -1,6 +1,6 @@
 //! The startup and the exit of a host's process.
 
-use super::host::{Phase, Process, seat};
+use super::host::{Mode, Phase, Process, seat};
 use super::state::Site;
 use super::volumes::create_data_directory;
 use crate::member::data_directory;
@@ -9,11 +9,16 @@ use ringd_log_core::assembly::known_peers::KnownPeers;
 use ringd_log_core::assembly::obstacle::Obstacle;
 use ringd_log_core::assembly::presence::JoiningMember;
 use ringd_log_core::assembly::volume::{MemberVolume, SetAside, VolumeContents};
-use ringd_log_core::boot::repair;
+use ringd_log_core::boot::{BootError, repair};
+use ringd_log_core::consensus::replica::ReplicaError;
 use ringd_log_core::core::{FatalError, LogCore};
+use ringd_log_core::lineage::first_start::other_owner;
 use ringd_storage::wal::Metadata;
 use std::mem::discriminant;
+use std::time::Duration;
 
+/// The Unix time at which a run begins.
+const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 /// The most time that the supervisor takes to start a process.
 const START_US: u64 = 1_000_000;
 
@@ -26,7 +31,8 @@ impl Site {
     }
 
     pub fn start(&mut self, host: usize) {
-        if !self[host].is_supervised() {
+        let has_failed = self[host].mode != Mode::Auto && self[host].process.phase == Phase::Failing;
+        if !self[host].is_supervised() || has_failed {
             self[host].restart_us = Some(self.now_us + self.random.below(START_US));
         }
     }
@@ -56,6 +62,11 @@ impl Site {
         self[host].process.next_us = self.now_us + self[host].known_peers.pause().as_micros() as u64;
         self.on_volume(host, |_, disk| create_data_directory(disk));
         self[host].member.boot.replica.force_new_cluster = false;
+        self[host].member.boot.initial_members.clear();
+        self[host].member.boot.options.membership.assembles = self[host].mode == Mode::Auto;
+        if self[host].mode != Mode::Auto {
+            return self.begin_listed(host);
+        }
         match self.on_volume(host, MemberVolume::open) {
             VolumeContents::Member { forces_new_cluster } => {
                 self[host].member.boot.replica.force_new_cluster = forces_new_cluster;
@@ -77,12 +88,26 @@ impl Site {
     pub fn start_core(&mut self, host: usize) -> Result<(), String> {
         let now_us = self.now_us;
         let timeouts = self.random.bits();
-        let started = self[host].member.start(now_us, timeouts);
-        started.map_err(|error| format!("m{host} failed to start: {error}"))?;
+        self[host].member.boot.options.started_at = BEGINNING + self.now();
+        match self[host].member.start(now_us, timeouts) {
+            Err(error @ (BootError::Replica(ReplicaError::NoVoter { .. }) | BootError::ForcedDuringRepair(_))) => {
+                self.refuse_start(host, &error.to_string());
+                return Ok(());
+            }
+            started => started.map_err(|error| format!("m{host} failed to start: {error}"))?,
+        }
+        let has_flag = self[host].forces_new_cluster;
+        self.on_volume(host, |volume, disk| volume.record_force_flag(disk, has_flag));
         self.on_volume(host, MemberVolume::commit_start);
         self[host].process.phase = Phase::Member;
         let core = self[host].core().expect("it has started");
         let own = core.member_report();
+        if self[host].mode != Mode::Auto {
+            if other_owner(&seat(host).voter(own.id), &own.members).is_some() {
+                self.refuse_start(host, "its directory is another member's");
+            }
+            return Ok(());
+        }
         match self[host].known_peers.check_volume(own.id, &own.members) {
             Ok(leads_alone) => core.raft_status().set_contested(leads_alone),
             Err(obstacle) => {
@@ -97,9 +122,14 @@ impl Site {
     pub fn on_exit(&mut self, host: usize, end: FatalError) -> Result<(), String> {
         let now_us = self.now_us;
         let timeouts = self.random.bits();
+        let assembles = self[host].mode == Mode::Auto;
         let member = &mut self[host].member;
         let identity = member.core.as_ref().expect("it has run").identity();
         let result = match end {
+            FatalError::Removed if !assembles => {
+                self.refuse_start(host, "it was removed");
+                Ok(())
+            }
             FatalError::Removed => return self.leave(host, SetAside::Removed),
             FatalError::Installed => member.resume_after_install(now_us, timeouts, false),
             FatalError::Restart(restart) => {
@@ -158,10 +188,12 @@ impl Site {
         if self[host].restart_us.take_if(|at_us| *at_us <= now_us).is_some() {
             self.begin(host)?;
         }
-        let host = &mut self[host];
+        let number = host;
+        let host = &mut self[number];
         if !host.process.has_served && host.core().is_some_and(LogCore::is_ready) {
             host.process.has_served = true;
             host.known_peers.stays_out = true;
+            return self.check_first_service(number);
         }
         Ok(())
     }

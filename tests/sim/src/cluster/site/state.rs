@@ -1,6 +1,7 @@
 //! A site's state and its event loop.
 
-use super::host::{ALL, Host, Process, seat};
+use super::host::{ALL, Host, Mode, Process, seat};
+use super::transport::Sender;
 use crate::cluster::member::Member;
 use crate::cluster::world::mix::configure;
 use crate::cluster::{Feature, InjectedBug};
@@ -35,6 +36,8 @@ pub struct SiteStats {
     pub visits: u64,
     pub followed_advice: u64,
     pub recoveries: u64,
+    pub moves: u64,
+    pub refused_starts: u64,
     /// Probes that found two ready clusters, within the grace period.
     pub rivalries: u64,
 }
@@ -55,6 +58,10 @@ pub struct Truth {
     pub removed: BTreeSet<u64>,
     /// Since when two clusters are ready that can reach each other.
     pub rivalry_us: Option<u64>,
+    /// Each lineage's ID with each member that has served in it.
+    pub served: BTreeSet<(u64, u64)>,
+    /// The hosts from and to which a member has moved.
+    pub moves: Vec<(usize, usize)>,
 }
 
 pub struct Site {
@@ -65,10 +72,10 @@ pub struct Site {
     /// The number of hosts that the operator wants.
     pub size: usize,
     pub obeyed_us: u64,
-    pub backup: Option<Vec<u8>>,
+    pub backups: Vec<Vec<u8>>,
     pub faults: Faults,
-    /// Each raft message in flight, with its arrival time, its cluster ID and its destination.
-    pub in_flight: VecDeque<(u64, u64, usize, Message)>,
+    /// Each raft message in flight, with its arrival time, its sender's cluster ID and standing, and its destination.
+    pub in_flight: VecDeque<(u64, Sender, usize, Message)>,
     pub truth: Truth,
     tokens: u64,
     pub journal: Vec<String>,
@@ -105,6 +112,9 @@ impl Site {
                 member,
                 list: Vec::new(),
                 token: TOKEN,
+                mode: Mode::Auto,
+                forces_new_cluster: false,
+                restoration: None,
                 process: Process::default(),
                 known_peers: KnownPeers::new(seat(number), String::new(), BootstrapFlags::default(), Duration::ZERO),
                 restart_us: None,
@@ -119,7 +129,7 @@ impl Site {
             canary,
             size: 0,
             obeyed_us: 0,
-            backup: None,
+            backups: Vec::new(),
             faults: Faults::default(),
             in_flight: VecDeque::new(),
             truth: Truth::default(),
@@ -144,8 +154,9 @@ impl Site {
                     let ids = [own.cluster_id, own.id, own.leader].map(|id| id as u16);
                     let log = [own.last_term, own.last_index, own.applied_index];
                     format!(
-                        "IDs {ids:x?}, log {log:?}, {:?}, {:x?}",
+                        "IDs {ids:x?}, log {log:?}, {:?}, {:x?}, {:x?}",
                         core.states(),
+                        core.standing().get(),
                         Vec::from_iter(members)
                     )
                 }
@@ -196,11 +207,14 @@ impl Site {
         for host in ALL {
             self.supervise(host)?;
             self.drive_round(host)?;
+            self.end_listening(host)?;
             self.dial_peers(host);
+            self.call_former_urls(host);
         }
         if self.now_us.is_multiple_of(PROBE_INTERVAL_US) {
             ALL.for_each(|host| self.probe(host));
             self.check_rivalry()?;
+            self.check_data()?;
         }
         Ok(())
     }
@@ -221,6 +235,10 @@ impl Site {
         }
         if let Some(end) = output.end {
             return self.on_exit(host, end);
+        }
+        for id in output.disconnects {
+            self[host].process.connected.remove(&id);
+            self[host].process.streams.remove(&id);
         }
         self.stage_snapshot(host);
         for message in output.messages {

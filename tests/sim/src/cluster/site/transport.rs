@@ -1,17 +1,17 @@
 //! The peer transport between hosts. Lost messages and broken snapshots are left to the other cluster runs.
 
-use super::host::seat;
+use super::host::{Phase, host_of, seat};
 use super::state::Site;
 use crate::cluster::world::snapshots::{SnapshotTransfer, directory};
 use raft::eraftpb::Message;
 use ringd_log_core::assembly::presence::proves_removal;
 use ringd_log_core::consensus::replica::Identity;
 use ringd_log_core::core::LogCore;
+use ringd_log_core::lineage::{Contact, Meeting, Standing};
 use ringd_log_core::mailbox::messages::Request;
 use ringd_log_core::peer_protocol::messages::{SnapshotInstallDecision, TransportEvent};
 use ringd_log_core::snapshots::receiver::{self, SnapshotReceiver};
 use ringd_state_machine::state::backend::EtcdDbExporter;
-use ringd_state_machine::state::features::FeatureSet;
 
 const LATENCY_US: u64 = 500;
 pub const PROXY_BODY: &str = "<html>denied</html>";
@@ -22,6 +22,12 @@ pub enum Link {
     Open,
     Cut,
     Proxy(u16),
+}
+
+/// What a request says about its sender.
+pub struct Sender {
+    cluster_id: u64,
+    standing: Standing,
 }
 
 impl Site {
@@ -41,7 +47,10 @@ impl Site {
         for (id, peer) in Vec::from_iter(self[host].peers()) {
             let link = self.link(host, peer);
             let status = match link {
-                Link::Open => self.accept_stream(peer, id, own, host),
+                Link::Open => {
+                    let status = self.accept_stream(peer, id, own, self[host].standing(), host);
+                    status.inspect(|status| self.meet_responder(host, peer, *status))
+                }
                 Link::Cut => None,
                 Link::Proxy(status) => {
                     self.stats.proxy_responses += 1;
@@ -64,7 +73,7 @@ impl Site {
             let is_connected = link == Link::Open && matches!(status, Some(200 | 404));
             let connected = &mut self[host].process.connected;
             if is_connected && connected.insert(id) {
-                let features = FeatureSet::ALL;
+                let features = self[peer].member.features();
                 self.notify(host, TransportEvent::Connected { id, is_connected });
                 self.notify(host, TransportEvent::Supports { id, features });
             } else if !is_connected && connected.remove(&id) {
@@ -80,8 +89,60 @@ impl Site {
         }
     }
 
+    /// Tells a host of a process's standing, as `peers::transport::driver::meetings` does.
+    fn meet(&mut self, host: usize, id: u64, contact: Contact, standing: Standing, is_admitted: bool) {
+        let meeting = Meeting {
+            id,
+            contact,
+            standing,
+            is_admitted,
+        };
+        self.notify(host, TransportEvent::Met(Box::new(meeting)));
+    }
+
+    /// Handles the response of `peer` to a stream request of `host`.
+    fn meet_responder(&mut self, host: usize, peer: usize, status: u16) {
+        let [own, other] = [host, peer].map(|host| self[host].core().expect("it runs").identity());
+        let standing = self[peer].standing();
+        let is_fellow = self[host].standing().admits(&standing).is_ok();
+        let contact = if own.cluster_id == other.cluster_id {
+            Contact::Peer
+        } else {
+            Contact::OtherCluster
+        };
+        let is_open = status == 200 && self[host].process.connected.contains(&other.member_id);
+        if !is_open || !is_fellow {
+            self.meet(host, other.member_id, contact, standing, status == 200 && is_fellow);
+        }
+    }
+
+    /// Calls the hosts from which a host's member has moved.
+    pub fn call_former_urls(&mut self, host: usize) {
+        for peer in Vec::from_iter(self[host].member.former_urls.iter().map(|url| host_of(url))) {
+            let own = self[host].core().expect("its process calls").identity();
+            if peer != host && self.link(host, peer) == Link::Open {
+                self.accept_stream(peer, own.member_id, own, self[host].standing(), host);
+                if self[peer].core().is_some_and(|core| core.identity() == own) {
+                    self.meet(host, own.member_id, Contact::Peer, self[peer].standing(), false);
+                }
+            }
+        }
+    }
+
     /// The response of `host` to a stream request for the member `id`.
-    pub fn accept_stream(&mut self, host: usize, id: u64, caller: Identity, address: usize) -> Option<u16> {
+    pub fn accept_stream(
+        &mut self,
+        host: usize,
+        id: u64,
+        caller: Identity,
+        standing: Standing,
+        address: usize,
+    ) -> Option<u16> {
+        if let Phase::Listening(directory) = self[host].process.phase
+            && directory.yields_to(caller.member_id, id, &standing)
+        {
+            self.refuse_start(host, "a cluster calls it");
+        }
         let now = self.now();
         self[host]
             .known_peers
@@ -89,15 +150,32 @@ impl Site {
         let core = self[host].core()?;
         let members = core.state().members();
         if core.identity().cluster_id != caller.cluster_id {
+            if caller.member_id != id {
+                self.meet(host, caller.member_id, Contact::OtherCluster, standing, false);
+            }
             return Some(412);
         }
-        if members.is_removed(caller.member_id) {
+        let own = self[host].standing();
+        let is_removed = members.is_removed(caller.member_id);
+        if own.admits(&standing).is_err() || caller == core.identity() {
+            let status = if is_removed && own.is_recovered_from(&standing) {
+                410
+            } else {
+                412
+            };
+            self.meet(host, caller.member_id, Contact::Peer, standing, false);
+            return Some(status);
+        }
+        if is_removed {
             return Some(410);
         }
         if core.identity().member_id != id {
             return Some(412);
         }
         let status = members.get(caller.member_id).map_or(404, |_| 200);
+        if status == 404 || self[host].process.streams.get(&caller.member_id) != Some(&address) {
+            self.meet(host, caller.member_id, Contact::Peer, standing, true);
+        }
         // Two processes with one ID take the stream from each other.
         if !self[host].process.streams.contains_key(&caller.member_id) || self.random.coin() {
             self[host].process.streams.insert(caller.member_id, address);
@@ -105,24 +183,30 @@ impl Site {
         Some(status)
     }
 
-    fn accepts(&self, host: usize, cluster_id: u64, message: &Message) -> bool {
-        let member_id = message.to;
-        self[host].core().is_some_and(|core| {
-            core.identity() == Identity { cluster_id, member_id } && !core.state().members().is_removed(message.from)
-        })
+    fn accepts(&self, host: usize, sender: &Sender, message: &Message) -> bool {
+        let identity = Identity {
+            cluster_id: sender.cluster_id,
+            member_id: message.to,
+        };
+        let is_fellow = self[host].standing().admits(&sender.standing).is_ok();
+        let takes = |core: &LogCore| core.identity() == identity && !core.state().members().is_removed(message.from);
+        is_fellow && self[host].core().is_some_and(takes)
     }
 
-    /// The sender's cluster ID, and the host that takes its message.
-    fn destination(&self, from: usize, message: &Message) -> Option<(u64, usize)> {
-        let cluster_id = self[from].core()?.identity().cluster_id;
+    /// The sender, and the host that takes its message.
+    fn destination(&self, from: usize, message: &Message) -> Option<(Sender, usize)> {
+        let sender = Sender {
+            cluster_id: self[from].core()?.identity().cluster_id,
+            standing: self[from].standing(),
+        };
         let to = self[from].route(message.to)?;
-        (self.link(from, to) == Link::Open && self.accepts(to, cluster_id, message)).then_some((cluster_id, to))
+        (self.link(from, to) == Link::Open && self.accepts(to, &sender, message)).then_some((sender, to))
     }
 
     pub fn send(&mut self, from: usize, message: Message) {
         let at_us = self.now_us + LATENCY_US;
         match self.destination(from, &message) {
-            Some((cluster_id, to)) => self.in_flight.push_back((at_us, cluster_id, to, message)),
+            Some((sender, to)) => self.in_flight.push_back((at_us, sender, to, message)),
             None => {
                 self[from].process.streams.remove(&message.to);
                 self[from].member.inbox.push(TransportEvent::Unreachable(message.to));
@@ -131,8 +215,12 @@ impl Site {
     }
 
     pub fn deliver_due_messages(&mut self) {
-        while let Some((_, cluster_id, to, message)) = self.in_flight.pop_front_if(|next| next.0 <= self.now_us) {
-            if self.accepts(to, cluster_id, &message) {
+        while let Some((_, sender, to, message)) = self.in_flight.pop_front_if(|next| next.0 <= self.now_us) {
+            if self.accepts(to, &sender, &message) {
+                // Without a stream, each message is a request of its own.
+                if !self[to].process.connected.contains(&message.from) {
+                    self.meet(to, message.from, Contact::Peer, sender.standing, true);
+                }
                 self.notify(to, TransportEvent::Message(Box::new(message)));
             }
         }
@@ -151,7 +239,9 @@ impl Site {
         let id = message.to;
         let destination = self.destination(from, &message);
         let destination = destination.filter(|(_, to)| !self[*to].member.is_receiving);
-        if let Some((_, to)) = destination {
+        let received = destination.is_some();
+        if let Some((sender, to)) = destination {
+            self.meet(to, message.from, Contact::Peer, sender.standing, true);
             let bytes = self.export(from, export)?;
             let member = &mut self[to].member;
             member.is_receiving = true;
@@ -162,7 +252,6 @@ impl Site {
             let (snapshot, _) = receiver.finish(disk, compression).expect("the snapshot is intact");
             self.notify(to, TransportEvent::Snapshot(snapshot));
         }
-        let received = destination.is_some();
         self[from]
             .member
             .inbox

@@ -72,13 +72,19 @@ pub fn move_away(disk: &mut FaultyDisk) -> Result<(), DiskError> {
 }
 
 /// Follows `docs/runbooks/restore-cluster.md` on a stopped host.
-pub fn restore(host: &mut Host, number: usize, backup: &[u8], token: &str) -> Result<(), BackupError> {
+pub fn restore(
+    host: &mut Host,
+    number: usize,
+    backup: &[u8],
+    token: &str,
+    revision: RestoredRevision,
+) -> Result<(), BackupError> {
     let voters = initial_members(&host.flags().members, token);
     let disk = &mut host.member.disk;
     move_away(disk)?;
     let snapshot = InitialSnapshot {
-        path: format!("/{token}.db").into(),
-        revision: RestoredRevision::BumpedBy(1_000_000_000),
+        path: format!("/backup-{}.db", disk.list(Path::new("/"))?.len()).into(),
+        revision,
     };
     disk.open(&snapshot.path, OpenMode::CreateNew)?;
     disk.tamper(&snapshot.path, |contents| contents.write(0, backup));
