@@ -58,15 +58,16 @@ func isSameEntry(a, b *raftpb.Entry) bool {
 	return a.GetTerm() == b.GetTerm() && a.GetType() == b.GetType() && slices.Equal(a.Data, b.Data)
 }
 
-// withoutRefusal empties an entry that checkpoints no lease, which is how a leader refuses a conditional proposal. It
-// has no effect, and etcd's validation panics on any lease checkpoint.
-func withoutRefusal(entry *raftpb.Entry) *raftpb.Entry {
+// withoutCheckpoint empties an entry that checkpoints no lease, which is how a leader refuses a conditional proposal or
+// founds a lineage. It has no effect on keys or leases, and etcd's validation panics on any lease checkpoint.
+func withoutCheckpoint(entry *raftpb.Entry) *raftpb.Entry {
 	var request pb.InternalRaftRequest
-	if entry.GetType() != raftpb.EntryNormal || proto.Unmarshal(entry.Data, &request) != nil {
+	likeEtcd := proto.UnmarshalOptions{DiscardUnknown: true}
+	if entry.GetType() != raftpb.EntryNormal || likeEtcd.Unmarshal(entry.Data, &request) != nil {
 		return entry
 	}
-	refusal := &pb.InternalRaftRequest{Header: request.Header, LeaseCheckpoint: &pb.LeaseCheckpointRequest{}}
-	if !proto.Equal(&request, refusal) {
+	checkpoint := &pb.InternalRaftRequest{Header: request.Header, LeaseCheckpoint: &pb.LeaseCheckpointRequest{}}
+	if !proto.Equal(&request, checkpoint) {
 		return entry
 	}
 	return &raftpb.Entry{Term: entry.Term, Index: entry.Index, Type: entry.Type}
@@ -77,7 +78,7 @@ func (l *committedLog) requests(c *cluster) []model.EtcdRequest {
 	var entries []*raftpb.Entry
 	for index := uint64(1); len(entries) < len(l.entries); index++ {
 		require.NotNil(c.t, l.entries[index], "no WAL has the committed entry %d", index)
-		entries = append(entries, withoutRefusal(l.entries[index]))
+		entries = append(entries, withoutCheckpoint(l.entries[index]))
 	}
 	directory := filepath.Join(c.directory, "committed")
 	require.NoError(c.t, os.RemoveAll(directory))

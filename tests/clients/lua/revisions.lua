@@ -23,7 +23,7 @@ local function first_event(start_revision)
     local pipe = assert(io.popen("echo $$; exec " .. curl("watch", request)))
     local process = pipe:read("*l")
     assert(cjson.decode(pipe:read("*l")).result.created, "the watch was not created")
-    local events = cjson.decode(assert(pipe:read("*l"), "the watch has no event")).result.events
+    local events = cjson.decode((assert(pipe:read("*l"), "the watch has no event"))).result.events
     os.execute("kill " .. process)
     pipe:close()
     return events[1].kv.mod_revision
