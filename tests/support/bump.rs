@@ -9,6 +9,10 @@ use std::process::Command;
 
 /// The bump that etcd's manual advises for Kubernetes.
 pub const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
+/// An amount that exceeds the revision that the time gives, so that it is added exactly.
+pub const LARGE_BUMP: i64 = 90_000_000_000_000;
+/// The revisions that the time gives: above those of any test's writes, and at most 14 digits long.
+pub const RAISED_REVISIONS: std::ops::Range<i64> = 1_000_000_000_000..100_000_000_000_000;
 
 /// Restores `file` as etcdutl does, with the tool that belongs to the server's program. `cluster` is the
 /// `--initial-cluster`; `None` for a single-node server.

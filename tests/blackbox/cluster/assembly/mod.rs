@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use support::bump::LARGE_BUMP;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::cli::ringctl_path;
 use support::cluster::{CLUSTER_TIMEOUT, Cluster, STEADY};
@@ -305,7 +306,7 @@ fn cluster_starts_from_a_backup_once_and_members_join_by_certificate() {
     let mut flags = files.for_peers();
     flags.push(password_flag(&directory, "secret"));
     flags.push(format!("--initial-snapshot={backup}"));
-    flags.push("--initial-snapshot-bump-revision=1000".to_string());
+    flags.push(format!("--initial-snapshot-bump-revision={LARGE_BUMP}"));
     let mut pods = Pods::prepare(3, &as_args(&flags));
     let intact = fs::read(&backup).expect("a backup");
     fs::write(&backup, &intact[..intact.len() - 1]).expect("a file");
@@ -318,7 +319,7 @@ fn cluster_starts_from_a_backup_once_and_members_join_by_certificate() {
     pods.await_voters(3);
     pods.ringctl(2, &["get", "colour"]).expect(1, &["user name is empty"]);
     pods.ringctl(2, &[ROOT, "get", "colour", "-w", "fields"])
-        .expect(0, &["blue", "1002"]);
+        .expect(0, &["blue", &(LARGE_BUMP + 2).to_string()]);
     pods.ringctl(2, &[ROOT, "put", "colour", "red"]).expect(0, &["OK"]);
 
     password_flag(&directory, "outdated");

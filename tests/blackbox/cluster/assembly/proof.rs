@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
+use support::bump::RAISED_REVISIONS;
 use support::cluster::Cluster;
 use support::exited::ProcessOutput;
 use support::proxy::PeerTrafficProxies;
@@ -308,7 +309,7 @@ fn recovery_of_a_lagging_survivor_reuses_no_revision() {
     pods.await_voters(3);
     for pod in 0..3 {
         pods.ringctl(pod, &["get", "colour"]).expect(0, &["blue"]);
-        assert!(pods.0[pod].hash(0).2 > 1 << 50);
+        assert!(RAISED_REVISIONS.contains(&pods.0[pod].hash(0).2));
         let resumed = pods.ringctl(pod, &["watch", "lost", "--rev=33"]).output;
         assert!(resumed.contains("compacted"), "{resumed}");
     }

@@ -5,6 +5,7 @@ use crate::autopilot;
 use ringd_client::Reason;
 use ringd_client::proto::admin::standby_change_request::Action;
 use std::process::Command;
+use support::bump::LARGE_BUMP;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
 use support::{block_on, bump, conversion, incompressible, wait};
@@ -80,12 +81,15 @@ fn backup_of_a_standby_restores_as_an_open_cluster_and_export_needs_one() {
     let export = conversion::ringctl(&destination, &["export", "--etcd-version=3.7"]);
     ProcessOutput::of(export).expect(1, &["is a standby or fenced"]);
     destination.restart();
-    assert_succeeds(run(&destination, "promote --yes --bump-revision=10"));
+    assert_succeeds(run(
+        &destination,
+        &format!("promote --yes --bump-revision={LARGE_BUMP}"),
+    ));
     assert!(destination.stop().success());
     conversion::export(&mut destination, Program::Reference);
     destination.set_arguments(&[]);
     destination.restart();
-    assert_eq!(put(&destination, "key", ""), 13);
+    assert_eq!(put(&destination, "key", ""), LARGE_BUMP + 3);
 }
 
 /// The sample is a standby for `a/` that was stopped at revision 3, with the key `a/1`.

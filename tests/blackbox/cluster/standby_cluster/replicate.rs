@@ -10,6 +10,7 @@ use ringd_client::proto::{
 };
 use ringd_client::{Client, Reason};
 use support::bump;
+use support::bump::LARGE_BUMP;
 use support::server::{Program, Server};
 use support::{block_on, incompressible, wait};
 
@@ -285,14 +286,18 @@ fn standby_expires_and_compacts_nothing_until_promote_which_bumps_and_compacts()
     );
 
     assert_fails(run(&destination, "promote"), &["not confirmed"]);
-    let promoted = assert_succeeds(run(&destination, "promote --yes --bump-revision=1000000000000")).out;
+    let promoted = assert_succeeds(run(
+        &destination,
+        &format!("promote --yes --bump-revision={LARGE_BUMP}"),
+    ))
+    .out;
     assert!(
-        promoted.contains("last revision was 3; it continues at 1000000000003"),
+        promoted.contains(&format!("last revision was 3; it continues at {}", LARGE_BUMP + 3)),
         "{promoted}"
     );
     let old = RangeRequest::key("key").with_revision(last + 1);
     assert_eq!(try_call(&destination, old).err(), Some(Some(Reason::Compacted)));
     wait::until("the expiry", || contents(&destination).is_empty());
     destination.compact(put(&destination, "key", ""));
-    assert_eq!(revision(&destination), 1_000_000_000_005);
+    assert_eq!(revision(&destination), LARGE_BUMP + 5);
 }

@@ -5,6 +5,7 @@ use ringd_client::proto::{LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeReque
 use ringd_client::{Client, Reason};
 use std::io::Write;
 use std::process::Stdio;
+use support::bump::RAISED_REVISIONS;
 use support::server::{Program, Server};
 use support::{block_on, http, wait};
 
@@ -94,7 +95,10 @@ fn rule_70_standby_without_its_replicator_fails_reads_and_watches_and_can_be_pro
         Err(Some(Reason::StandbyBehind))
     );
     assert_succeeds(run(&standby, "promote --yes"));
-    assert!(revision(&standby) > 1 << 50, "a restored source may have been there");
+    assert!(
+        RAISED_REVISIONS.contains(&revision(&standby)),
+        "a restored source may have been there"
+    );
     assert_eq!(read(&standby, RangeRequest::prefix("key")), Ok(2));
 }
 

@@ -6,6 +6,7 @@ use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::{DeleteRangeRequest, LeaseKeepAliveRequest, WatchCreateRequest};
 use ringd_client::{Client, Reason};
 use support::block_on;
+use support::bump::RAISED_REVISIONS;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::server::{Program, Server};
 
@@ -115,7 +116,10 @@ fn fenced_source_whose_destination_is_lost_is_promoted() {
     change(&source, Action::Fence, &destination);
     destination.kill();
     assert_succeeds(run(&source, "promote --yes --bump-revision=50"));
-    assert_eq!(put(&source, "key", ""), 52);
+    assert!(
+        RAISED_REVISIONS.contains(&put(&source, "key", "")),
+        "a small amount gives way"
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::{enable_auth, json, printed, row, run};
 use ringd_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use std::process::Command;
+use support::bump::LARGE_BUMP;
 use support::cli::ringctl_path;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
@@ -86,7 +87,7 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
         }
     }
     let bumped = files.path().join("bumped").display().to_string();
-    let flags = format!("--data-dir={bumped} --bump-revision=1000 --mark-compacted");
+    let flags = format!("--data-dir={bumped} --bump-revision={LARGE_BUMP} --mark-compacted");
     let mut restore = std::process::Command::new(ringctl_path());
     restore
         .args(["snapshot", "restore"])
@@ -94,7 +95,10 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
         .args(flags.split(' '));
     assert!(restore.output().expect("ringctl starts").status.success());
     let revision = json(&server, &format!("usage --from={bumped}"))["revision"].as_i64();
-    assert_eq!(revision, online["revision"].as_i64().map(|revision| revision + 1000));
+    assert_eq!(
+        revision,
+        online["revision"].as_i64().map(|revision| revision + LARGE_BUMP)
+    );
     std::fs::create_dir(files.path().join("member")).expect("a directory");
     let elsewhere = format!("usage --from={}", files.path().display());
     run(&server, &elsewhere).expect(1, &["not a data directory"]);

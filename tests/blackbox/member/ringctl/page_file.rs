@@ -4,6 +4,7 @@ use super::{command, expect_same, fill, large_value_offset, refuses, text};
 use crate::data_directory::contents;
 use ringd_proto::etcdserverpb as pb;
 use std::fs;
+use support::bump::LARGE_BUMP;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
 use support::{block_on, etcd, users};
@@ -63,8 +64,9 @@ fn page_file_is_restored_at_its_last_checkpoint() {
     let listed: pb::AuthUserListResponse = restored.call(etcd::USER_LIST, &pb::AuthUserListRequest {});
     assert_eq!(listed.users, ["ann"]);
     assert_eq!(restored.put("later", "1"), newest + 1);
-    let bumped = restore(&server, newest, &["--bump-revision=1000", "--mark-compacted"]);
-    assert_eq!(bumped.put("later", "1"), newest + 1001);
+    let bump = format!("--bump-revision={LARGE_BUMP}");
+    let bumped = restore(&server, newest, &[&bump, "--mark-compacted"]);
+    assert_eq!(bumped.put("later", "1"), newest + LARGE_BUMP + 1);
 
     // Corrupt the large value, which startup would not read.
     let mut bytes = fs::read(&pages).expect("the page file");

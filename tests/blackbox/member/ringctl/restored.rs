@@ -3,6 +3,7 @@
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
 use crate::compression::page_format;
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use support::cluster::{Cluster, STEADY};
 use support::server::{Program, Server};
@@ -94,7 +95,7 @@ async fn newest(server: &Server) -> i64 {
     range.header.expect("a header").revision
 }
 
-/// `--bump-revision` raises the revision and marks earlier ones as compacted, as in etcdutl.
+/// Under the name etcdutl, `--bump-revision` adds exactly its amount and marks earlier revisions as compacted.
 #[test]
 fn bump_revision_matches_etcdutl() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -109,7 +110,9 @@ fn bump_revision_matches_etcdutl() {
         ]
         .concat()
     };
-    ringctl(&arguments(text(&ours)));
+    let mut as_etcdutl = super::command(&arguments(text(&ours)));
+    as_etcdutl.arg0("etcdutl");
+    super::printed(as_etcdutl);
     etcdutl(&arguments(text(&theirs)));
     let raised = before + 1_000_000;
     let responses = servers.each_mut().map(|server| {
