@@ -60,24 +60,22 @@ use repairs::RepairHistory;
 use resources::{listen, lock, lock_existing};
 use ringd_api::auth::jwt;
 use ringd_api::repair::initial_check::InitialCheckError;
-use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver};
 use ringd_conversion::ConversionError;
 use ringd_disk::disk::DiskError;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::DiskLimits;
 use ringd_log_core::assembly::obstacle::Obstacle;
-use ringd_log_core::boot::backup::unstarted_voters;
 use ringd_log_core::boot::directory::snap_directory;
 use ringd_log_core::boot::{BootError, BootOptions};
 use ringd_log_core::budget::{LiveBudget, MemoryBudget};
 use ringd_log_core::consensus::replica::ReplicaOptions;
 use ringd_log_core::core::{FatalError, Options};
 use ringd_log_core::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
-use ringd_log_core::lineage::first_start::{NewDirectory, other_owner};
+use ringd_log_core::lineage::first_start::other_owner;
 use ringd_memory::pool::Class;
 use ringd_peers::startup::client::StartupClient;
-use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
+use ringd_peers::startup::listener::{Listeners, StartupListener};
 use ringd_reactor::Doorbell;
 use ringd_reactor::accept::AcceptorThread;
 use ringd_reactor::disk::{DiskOptions, OsFileSystem};
@@ -160,7 +158,7 @@ pub enum ServerError {
         /// The URL of the peer that reported that this member has run before.
         url: String,
     },
-    /// The member would be the only voter of a new cluster, but an existing cluster calls it.
+    /// The member would start in a new cluster, but an existing cluster calls it.
     #[error(
         "member {id:x} has already been bootstrapped at this peer URL, according to a call from member {caller:x}, so \
         starting on this directory would form a second cluster; correct --data-dir, or replace the member (see \
@@ -359,29 +357,14 @@ fn begin_bootstrap(
     security: &TlsContexts,
     listeners: Listeners,
 ) -> Result<(StartupListener, Search), ServerError> {
-    let has_log = has_log(&config.directories.wal);
-    let new_directory = if has_log {
-        let voters = unstarted_voters(&mut OsFileSystem.disk(), &config.directories.data);
-        (voters == Some(1)).then_some(NewDirectory::Restored)
-    } else {
-        Some(NewDirectory::Empty)
-    };
-    let (calls, policy) = match new_directory {
-        Some(directory) => {
-            let (calls, policy) = Calls::listen(config, security, directory);
-            (Some(calls), policy)
-        }
-        None => (None, StartupPolicy::Hold),
-    };
+    let (calls, policy) = Calls::listen(config, security);
     let listener = StartupListener::start(listeners, policy);
     let listener = listener.map_err(system("spawn the thread for early peer connections"))?;
     let config = config.clone();
     let client = StartupClient::new(security.peers.clone());
     let search = move || {
         let plan = MemberBootstrapPlan::determine(&config, &client)?;
-        if let Some(calls) = calls.filter(|_| has_log || plan.initial_members.len() == 1) {
-            calls.check()?;
-        }
+        calls.check(plan.initial_members.len() == 1)?;
         Ok(plan)
     };
     Ok((listener, Box::new(search)))

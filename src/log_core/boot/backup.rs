@@ -119,8 +119,8 @@ pub fn bootstrap<D: Disk>(
 
 fn origin_of(imported: &EtcdDbImportSummary) -> Origin {
     Origin::Restore {
-        digest: imported.digest,
-        source_member: imported.source_member,
+        revision: imported.fields.revision,
+        digest: Some(imported.digest),
     }
 }
 

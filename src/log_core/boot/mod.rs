@@ -106,7 +106,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         // The membership stays empty, so that the member votes and acknowledges entries, but does not campaign.
         applied.position = lost.position;
     }
-    let stored_lineage = open_lineage(disk, &boot)?;
+    let stored_lineage = open_lineage(disk, &boot, state.readable().revision)?;
     let mut replica = start_replica(disk, &boot, &applied)?;
     replica.wal().track(tracker);
     replica.record_membership();
@@ -166,17 +166,25 @@ fn attributes(boot: &BootOptions) -> MemberAttributes {
     }
 }
 
-/// Reads the lineage file. A member that is about to create its WAL writes the file first.
-fn open_lineage<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<StoredLineage, BootError> {
+/// Reads the lineage file, or writes it for a directory that is new: before its WAL is created, or after a restore by
+/// another tool.
+fn open_lineage<D: Disk>(disk: &mut D, boot: &BootOptions, revision: i64) -> Result<StoredLineage, BootError> {
     let snap = snap_directory(&boot.data_directory);
     let stored = StoredLineage::read(disk, &snap)?;
-    if wal::exists(disk, &boot.wal_directory).map_err(ReplicaError::from)? {
-        return Ok(stored);
-    }
-    let mut new = StoredLineage::default();
-    if !boot.initial_members.is_empty() {
-        new.claim = Claim::Founding(Origin::Bootstrap);
-    }
+    // Without a write, a restore looks like etcd's bootstrap.
+    let is_restored = |disk| revision > 1 && backup::unstarted_voters(disk, &boot.data_directory).is_some();
+    let claim = match wal::exists(disk, &boot.wal_directory).map_err(ReplicaError::from)? {
+        false if boot.initial_members.is_empty() => Claim::None,
+        false => Claim::Founding(Origin::Bootstrap),
+        true if stored.claim == Claim::None && is_restored(&mut *disk) => {
+            Claim::Founding(Origin::Restore { revision, digest: None })
+        }
+        true => return Ok(stored),
+    };
+    let new = StoredLineage {
+        claim,
+        ..StoredLineage::default()
+    };
     if new != stored {
         new.write(disk, &snap)?;
     }

@@ -195,6 +195,9 @@ impl LogCore {
             if members.get(change.member).is_none() {
                 self.membership.on_member_removed(change.member);
             }
+            if !cx.is_replaying {
+                cx.lineage.on_members_changed(now);
+            }
             if let Some((former_urls, urls)) = former_urls.zip(own_urls(cx)) {
                 cx.lineage.on_moved(former_urls, &urls, entry.index, now);
             }

@@ -29,13 +29,14 @@ pub(crate) struct StoredLineage {
     pub outdated: Option<String>,
 }
 
-/// A change of this member's peer URLs.
+/// The last change of this member's peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Move {
     pub index: u64,
-    /// The Unix time in seconds.
+    /// The Unix time in milliseconds.
     pub time: u64,
+    /// The URLs that the member has left in this move and in recent ones, the latest first.
     pub former_urls: Vec<String>,
 }
 

@@ -1,15 +1,15 @@
 //! What keeps a directory from starting.
 //!
-//! A member with peers learns of an existing cluster when it asks them for their votes. The only voter of a new cluster
-//! asks nobody, and would acknowledge writes before a peer has called. So at its first startup it listens, and exits if
-//! a cluster takes its address for that of a member.
+//! The only member of a new cluster asks nobody, and would acknowledge writes before a peer has called. A restored
+//! cluster would outdate the one that it was restored from, even if that still serves. So at its first startup such a
+//! member listens, and exits if a cluster takes its address for that of a member.
 
 use super::standing::Standing;
 use ringd_injected_bugs::is_injected;
 use ringd_state_machine::state::members::Member;
 use std::time::Duration;
 
-/// How long the only voter of a new cluster listens. Members of ringd and etcd redial ten times a second.
+/// How long a member listens. Members of ringd and etcd redial ten times a second.
 pub const LISTEN_TIME: Duration = Duration::from_millis(400);
 
 /// The directory of a member that has never run.
@@ -25,7 +25,9 @@ impl NewDirectory {
     pub fn yields_to(self, from: u64, to: u64, caller: &Standing) -> bool {
         // A member that has moved calls its own former address, which it no longer needs.
         let is_current = from != to && !caller.is_outdated;
-        is_current && (self == NewDirectory::Empty || caller.has_leader) && !is_injected!(IgnoresCallers)
+        // The other members of the same restore may serve already, and await this one.
+        let serves_without = caller.has_leader && caller.claim.lineage().is_some() && !caller.awaited.contains(&to);
+        is_current && (self == NewDirectory::Empty || serves_without) && !is_injected!(IgnoresCallers)
     }
 }
 

@@ -18,8 +18,8 @@
 //!
 //! # Phases
 //!
-//! 1. **Founding.** A bootstrap or a restore writes the directory's [`Origin`]. The only voter of a new cluster hears
-//!    of no peer before it leads, so it first listens for calls (`first_start`).
+//! 1. **Founding.** A bootstrap or a restore writes the directory's [`Origin`]. The member first listens for the
+//!    calls of a cluster that it must not replace (`first_start`).
 //! 2. **The entry.** The first leader proposes a [`Lineage`] with a random ID, in an entry that has no effect in etcd.
 //!    A cluster that has run without one gets it once all members have the cluster feature.
 //! 3. **Adoption.** A member takes the lineage from that entry, or from the first peer that has it and admits the
@@ -35,7 +35,8 @@
 //! | file | job |
 //! |---|---|
 //! | `standing` | the lineage, what peers tell each other, and the table; their JSON is a wire format |
-//! | `keeper` | the log core's part: it founds and adopts a lineage, and decides whether the member is outdated |
+//! | `keeper` | the log core's part: it founds, adopts and stores a lineage |
+//! | `keeper::meetings` | what a meeting shows, and whether the member is outdated |
 //! | `file` | `member/snap/lineage` |
 //! | `first_start` | what keeps a directory from starting |
 //!

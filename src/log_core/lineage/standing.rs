@@ -15,9 +15,9 @@ pub enum Origin {
     Upgrade,
     /// An empty store.
     Bootstrap,
-    /// A backup. The digest covers its data and the choice of the revision. `source_member` is a member of the cluster
-    /// that the backup is from, or 0.
-    Restore { digest: u64, source_member: u64 },
+    /// A backup, restored at this revision. The digest covers its data, unless etcdutl or an earlier release has
+    /// restored it.
+    Restore { revision: i64, digest: Option<u64> },
     /// The log of a member of the lineage `parent`, which is 0 if there was none.
     Recovery { parent: u64 },
 }
@@ -26,7 +26,13 @@ impl Origin {
     fn has_data_of(self, other: Origin) -> bool {
         match (self, other) {
             _ if is_injected!(FoundsOnOtherData) => true,
-            (Origin::Restore { digest, .. }, Origin::Restore { digest: other, .. }) => digest == other,
+            (
+                Origin::Restore { revision, digest },
+                Origin::Restore {
+                    revision: other,
+                    digest: other_digest,
+                },
+            ) => revision == other && digest.zip(other_digest).is_none_or(|(own, other)| own == other),
             _ => self == other,
         }
     }
@@ -86,9 +92,16 @@ pub struct Standing {
     pub claim: Claim,
     /// The founding members that have not run in the lineage yet.
     pub awaited: Vec<u64>,
+    /// The members that are known to have run. The list may lag, so it must not name those that have not.
+    pub started: Vec<u64>,
     pub has_leader: bool,
     pub is_outdated: bool,
-    /// The index of the entry that last changed the member's peer URLs, or 0.
+    /// The advertised peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The Unix time in milliseconds at which the process has started.
+    pub started_at: u64,
+    /// The index and the Unix time in milliseconds of the entry that last changed the member's peer URLs, or 0.
+    pub moved_in: u64,
     pub moved_at: u64,
     /// Whether the member advertises one of the peer URLs that the membership has for it.
     pub is_at_own_url: bool,
@@ -169,7 +182,7 @@ pub enum Contact {
 /// The standing of a process that has called this member, or has responded to it.
 #[derive(Clone, Debug)]
 pub struct Meeting {
-    /// The member that the process was taken for.
+    /// The member that the process was taken for. For a caller of another cluster, the member that it asks for.
     pub id: u64,
     pub contact: Contact,
     pub standing: Standing,

@@ -7,13 +7,17 @@ use ringd_disk::faulty::FaultyDisk;
 use std::path::Path;
 
 const NIGHT: Origin = Origin::Restore {
-    digest: 1,
-    source_member: 7,
+    revision: 7,
+    digest: Some(1),
 };
 const NOON: Origin = Origin::Restore {
-    digest: 2,
-    source_member: 7,
+    revision: 7,
+    digest: Some(2),
 };
+
+fn by_etcdutl(revision: i64) -> Origin {
+    Origin::Restore { revision, digest: None }
+}
 
 fn lineage(id: u64, origin: Origin) -> Lineage {
     Lineage {
@@ -45,6 +49,8 @@ fn rule_72_both_members_of_a_pair_get_the_verdict_of_the_table() {
         (Founding(NIGHT), Founding(NIGHT), Ok(())),
         (Founding(NIGHT), Founding(NOON), Err(Mismatch::OtherData)),
         (Founding(NIGHT), Founding(Origin::Bootstrap), Err(Mismatch::OtherData)),
+        (Founding(NIGHT), Founding(by_etcdutl(7)), Ok(())),
+        (Founding(NIGHT), Founding(by_etcdutl(8)), Err(Mismatch::OtherData)),
         (first, Founding(NIGHT), Ok(())),
         (first, Founding(NOON), Err(Mismatch::OtherData)),
         (Founded(lineage(1, Origin::Upgrade)), Founding(NOON), Ok(())),
@@ -91,7 +97,7 @@ fn stored() -> StoredLineage {
         awaited: vec![2],
         last_move: Move {
             index: 9,
-            time: 1_800_000_000,
+            time: 1_800_000_000_000,
             former_urls: vec!["http://old:2380".to_string()],
         },
         outdated: Some("why".to_string()),

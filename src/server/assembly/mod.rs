@@ -15,6 +15,7 @@ mod responses;
 mod shared;
 
 use super::bootstrap::MemberBootstrapPlan;
+use super::first_start::Calls;
 use super::resources::listen;
 use super::{MainThreadEvent, ServerError, system};
 use ringd_disk::file_system::FileSystem;
@@ -22,7 +23,7 @@ use ringd_log_core::assembly::presence::Presence;
 use ringd_log_core::assembly::volume::{SetAside, VolumeContents};
 use ringd_log_core::boot::BootOptions;
 use ringd_log_core::core::FatalError;
-use ringd_peers::startup::listener::{Listeners, StartupListener, StartupPolicy};
+use ringd_peers::startup::listener::{Listeners, StartupListener};
 use ringd_reactor::disk::OsFileSystem;
 use std::sync::{Arc, mpsc};
 
@@ -41,14 +42,15 @@ pub(super) fn begin(
 ) -> Result<(StartupListener, Search), ServerError> {
     let assembly = assembly.clone();
     let contents = assembly.volume.open(&mut OsFileSystem.disk())?;
+    let (calls, policy) = Calls::listen(&assembly.config, &assembly.security);
     let policy = match contents {
-        VolumeContents::Member { .. } => StartupPolicy::Hold,
+        VolumeContents::Member { .. } => policy,
         VolumeContents::Joining { .. } => responses::policy(&assembly),
     };
     let listener = StartupListener::start(listeners, policy);
     let listener = listener.map_err(system("spawn the thread for early connections"))?;
     let search = move || match contents {
-        VolumeContents::Member { forces_new_cluster } => Ok(MemberBootstrapPlan {
+        VolumeContents::Member { forces_new_cluster } => calls.check(false).map(|()| MemberBootstrapPlan {
             forces_new_cluster,
             ..MemberBootstrapPlan::default()
         }),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use support::bump::{BUMP, restore_with_only, save};
 use support::cluster::{Cluster, LOOSE};
-use support::etcd::get;
+use support::etcd::{MEMBER_ADD, MEMBER_UPDATE, get};
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
 use support::{block_on, wait};
@@ -190,14 +190,18 @@ fn rule_72_member_of_an_earlier_restore_is_outdated_until_it_is_recovered() {
 }
 
 #[test]
-fn rule_73_member_that_is_restored_into_its_running_cluster_is_refused() {
+fn rule_75_member_that_is_restored_beside_its_running_cluster_exits() {
     let mut cluster = Cluster::of_three(RINGD);
     let list = list_of(&cluster.members);
     let file = snapshot(&cluster.members[0]);
+    block_on(cluster.transfer_leadership(0));
     block_on(cluster.settle());
-    restore(&mut cluster.members[2], file.path(), &list, &["--keep-revisions"]);
-    cluster.members[2].spawn().expect("it starts");
-    await_refusal(&cluster.members[2], "has run in the cluster before");
+    for (flag, state) in [("--keep-revisions", "new"), ("--initial-cluster-token=drill", "auto")] {
+        restore(&mut cluster.members[2], file.path(), &list, &[flag]);
+        cluster.members[2].set_overrides(&[format!("--initial-cluster-state={state}")]);
+        assert_exits(&mut cluster.members[2], "has already been bootstrapped");
+    }
+    cluster.members[0].put("since", "acknowledged");
 }
 
 #[test]
@@ -224,6 +228,75 @@ fn copy_directory(from: &Server, to: &Server) {
     ProcessOutput::of(command).expect(0, &[]);
 }
 
+fn update(cluster: &Cluster, member: usize, url: String) {
+    let request = pb::MemberUpdateRequest {
+        id: block_on(cluster.id(member)),
+        peer_ur_ls: vec![url],
+    };
+    let _: pb::MemberUpdateResponse = block_on(cluster.change_membership(0, MEMBER_UPDATE, &request));
+}
+
+#[test]
+fn rule_76_single_member_that_runs_outlasts_the_move_of_its_clone() {
+    let mut original = Cluster::start(&[RINGD]);
+    original.members[0].kill();
+    let mut clone = Cluster::unstarted(&[RINGD], &[]);
+    copy_directory(&original.members[0], &clone.members[0]);
+    original.members[0].restart();
+    clone.bootstrap();
+    clone.wait();
+    update(&clone, 0, clone.members[0].peer_url());
+    let file = clone.members[0].data_directory().join("member/snap/lineage");
+    wait::until("the clone has met the original, and stops calling it", || {
+        let stored = fs::read_to_string(&file).expect("a lineage file");
+        !stored.contains(r#""index":0,"#) && stored.contains(r#""formerUrls":[]"#)
+    });
+    original.members[0].put("since", "acknowledged");
+}
+
+#[test]
+fn rule_74_cluster_that_adds_the_url_of_another_by_mistake_stops_neither() {
+    let production = Cluster::start_with(&[RINGD], &[LOOSE]);
+    let file = snapshot(&production.members[0]);
+    let mut others = [(); 2].map(|()| Cluster::unstarted(&[RINGD], &[]));
+    others.iter_mut().for_each(Cluster::configure_initial_cluster);
+    let list = list_of(&others[0].members);
+    restore_with_only(&others[0].members[0], file.path(), Some(&list), &[]);
+    for other in &mut others {
+        other.members[0].restart();
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![other.members[0].peer_url()],
+            is_learner: true,
+        };
+        let added: pb::MemberAddResponse = block_on(production.change_membership(0, MEMBER_ADD, &request));
+        wait::until("they have met", || {
+            other.members[0].log().contains("cluster ID mismatch")
+        });
+        for cluster in [&production, other] {
+            cluster.members[0].put("since", "acknowledged");
+        }
+        block_on(production.remove_member(0, added.member.expect("a member").id));
+    }
+}
+
+#[test]
+fn rule_73_members_that_etcdutl_has_restored_from_different_snapshots_refuse_each_other() {
+    let source = Server::start(RINGD, &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Reference; 2], &[]);
+    cluster.configure_initial_cluster();
+    let list = list_of(&cluster.members);
+    for member in &mut cluster.members {
+        source.put("config", member.name());
+        restore_with_only(member, snapshot(&source).path(), Some(&list), &[]);
+        member.set_program(RINGD);
+        member.set_overrides(&["--cores=1", "--memory-budget=128MiB"].map(String::from));
+    }
+    cluster.spawn_all();
+    for member in &cluster.members {
+        await_refusal(member, "they start from different data");
+    }
+}
+
 #[test]
 fn rule_76_old_machines_are_outdated_when_they_return_after_a_move() {
     let mut old = Cluster::of_three(RINGD);
@@ -234,11 +307,10 @@ fn rule_76_old_machines_are_outdated_when_they_return_after_a_move() {
     new.bootstrap();
     new.wait();
     for member in 0..3 {
-        let request = pb::MemberUpdateRequest {
-            id: block_on(new.id(member)),
-            peer_ur_ls: vec![new.members[member].peer_url()],
-        };
-        let _: pb::MemberUpdateResponse = block_on(new.change_membership(0, support::etcd::MEMBER_UPDATE, &request));
+        let url = new.members[member].peer_url();
+        // A second change must not make the member forget the old machine.
+        update(&new, member, url.replace("127.0.0.1", "localhost"));
+        update(&new, member, url);
     }
     block_on(new.settle());
     old.spawn_all();

@@ -132,8 +132,8 @@ pub(crate) fn check_compatible(inner: &TransportState, request: &Request) -> Res
             };
             inner.warn(&sender(request), event, &incompatible);
             // A member that calls its former address does not take this one for a peer.
-            if let Some((from, _, standing)) = stream_caller(request).filter(|(from, to, _)| from != to) {
-                inner.report(from, Contact::OtherCluster, standing);
+            if let Some((_, to, standing)) = stream_caller(request).filter(|(from, to, _)| from != to) {
+                inner.report(to, Contact::OtherCluster, standing);
             }
             ShortHttpResponse::error(412, incompatible.text())
         })?;

@@ -111,8 +111,6 @@ pub struct EtcdDbImportSummary {
     pub has_quotas: bool,
     /// After a restore: a digest of the data and of the choice of the revision, whatever file they were read from.
     pub digest: u64,
-    /// After a restore: a member of the backup's cluster, or 0 if the backup names none.
-    pub source_member: u64,
 }
 
 /// An in-progress import of an etcd database file into a page file.
@@ -173,7 +171,6 @@ struct ImportedStoreMetadata {
     enforces_standby: bool,
     /// The sum of the checksums of the restored pairs, which does not depend on the order of the buckets.
     digest: u64,
-    source_member: u64,
 }
 
 /// The imported MVCC records and metadata that are buffered until the next checkpoint writes them.
@@ -498,14 +495,8 @@ impl PageFileBuilder {
             };
             self.batch.put(TreeId::Members, &Row::Member(member));
         }
-        let StateMachineMetadata {
-            revision,
-            compact_revision,
-            ..
-        } = self.fields();
-        let revisions = [revision, compact_revision].map(i64::to_be_bytes);
-        self.metadata
-            .add_to_digest(&[is_fenced.into()], revisions.as_flattened());
+        let compact_revision = self.fields().compact_revision.to_be_bytes();
+        self.metadata.add_to_digest(&[is_fenced.into()], &compact_revision);
         if let Some((state, _)) = self.metadata.kept_standby() {
             self.batch.insert(TreeId::Meta, names::STANDBY, state);
         }
@@ -529,7 +520,6 @@ impl PageFileBuilder {
             skipped: std::mem::take(&mut self.metadata.skipped),
             has_quotas,
             digest: self.metadata.digest,
-            source_member: self.metadata.source_member,
         })
     }
 
@@ -682,9 +672,6 @@ impl ImportedStoreMetadata {
         );
         if self.new_members.is_some() || !self.replaces_membership {
             self.note_features(&row);
-        }
-        if let Row::Member(member) = &row {
-            self.source_member = member.id;
         }
         if self.replaces_membership && describes_old_cluster {
             return Ok(None);

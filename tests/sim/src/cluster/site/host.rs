@@ -56,7 +56,7 @@ pub enum Phase {
     /// It exits at every startup.
     Failing,
     Joining(JoiningMember),
-    /// It would be the only voter of a new cluster, and waits for calls.
+    /// It would start in a new cluster, and waits for calls.
     Listening(NewDirectory),
     Member,
     Removed,

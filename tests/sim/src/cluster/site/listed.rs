@@ -19,7 +19,7 @@ impl Site {
         let has_log = wal::exists(&mut member.disk, &member.boot.wal_directory).expect("the disk works");
         let voters = unstarted_voters(&mut member.disk, &data_directory());
         let directory = match (has_log, self[host].mode) {
-            (true, _) if voters == Some(1) => NewDirectory::Restored,
+            (true, _) if voters.is_some() => NewDirectory::Restored,
             (true, _) => return self.restart_listed(host),
             (false, Mode::Existing) => return self.join(host),
             (false, _) if self[host].list.len() > 1 => return self.bootstrap(host),

@@ -49,7 +49,7 @@ impl Site {
             let status = match link {
                 Link::Open => {
                     let status = self.accept_stream(peer, id, own, self[host].standing(), host);
-                    status.inspect(|status| self.meet_responder(host, peer, *status))
+                    status.inspect(|status| self.meet_responder(host, id, peer, *status))
                 }
                 Link::Cut => None,
                 Link::Proxy(status) => {
@@ -100,8 +100,8 @@ impl Site {
         self.notify(host, TransportEvent::Met(Box::new(meeting)));
     }
 
-    /// Handles the response of `peer` to a stream request of `host`.
-    fn meet_responder(&mut self, host: usize, peer: usize, status: u16) {
+    /// Handles the response of `peer` to the stream request of `host` for the member `id`.
+    fn meet_responder(&mut self, host: usize, id: u64, peer: usize, status: u16) {
         let [own, other] = [host, peer].map(|host| self[host].core().expect("it runs").identity());
         let standing = self[peer].standing();
         let is_fellow = self[host].standing().admits(&standing).is_ok();
@@ -112,7 +112,8 @@ impl Site {
         };
         let is_open = status == 200 && self[host].process.connected.contains(&other.member_id);
         if !is_open || !is_fellow {
-            self.meet(host, other.member_id, contact, standing, status == 200 && is_fellow);
+            let id = if contact == Contact::Peer { other.member_id } else { id };
+            self.meet(host, id, contact, standing, status == 200 && is_fellow);
         }
     }
 
@@ -151,7 +152,7 @@ impl Site {
         let members = core.state().members();
         if core.identity().cluster_id != caller.cluster_id {
             if caller.member_id != id {
-                self.meet(host, caller.member_id, Contact::OtherCluster, standing, false);
+                self.meet(host, id, Contact::OtherCluster, standing, false);
             }
             return Some(412);
         }

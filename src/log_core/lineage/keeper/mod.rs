@@ -1,7 +1,9 @@
-//! The log core's part: it founds or adopts the lineage, stores it, and decides whether this member is outdated.
+//! The log core's part: it founds or adopts the lineage, stores it, and publishes this member's standing.
+
+mod meetings;
 
 use super::file::{LineageWriter, Move, StoredLineage};
-use super::standing::{Claim, Contact, Lineage, Meeting, Origin, SharedStanding, Standing};
+use super::standing::{Claim, Lineage, Origin, SharedStanding, Standing};
 use crate::consensus::node::Node;
 use crate::options::Options;
 use crate::peer_protocol::messages::TransportCommand;
@@ -21,10 +23,8 @@ const RIVAL_MEMORY: Duration = Duration::from_secs(3);
 const WRITE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long a member keeps calling its former peer URLs.
 const FORMER_URL_MEMORY: Duration = Duration::from_hours(30 * 24);
-/// The most peers whose standing a member without a lineage remembers. Any process can claim any ID.
-const ADMITTED_MAX: usize = 1024;
-
-const RUNBOOK: &str = "see docs/runbooks/outdated-member.md";
+/// The most former peer URLs that it calls.
+const FORMER_URLS_MAX: usize = 8;
 
 /// The last peer that was refused, and that may have a better claim than this member.
 struct Rival {
@@ -44,7 +44,6 @@ pub(crate) struct LineageKeeper {
     has_write_failed: bool,
     standing: Standing,
     shared: SharedStanding,
-    advertised_urls: Vec<String>,
     /// The former peer URLs that the transport calls.
     called_urls: Vec<String>,
     /// Until this member has a lineage: the last standing of each admitted peer.
@@ -54,16 +53,26 @@ pub(crate) struct LineageKeeper {
     rival: Option<Rival>,
     /// Why this process is a copy of a member that still runs. Unlike `stored.outdated`, this ends with the process.
     original: Option<String>,
+    /// The Unix time in milliseconds at which this process last saw the members or their URLs change.
+    members_changed_at: u64,
     /// Whether this startup has made the member the only voter, and its lineage is still to be founded.
     recovers: bool,
     is_supported: bool,
-    started_at: Duration,
     proposal_timeout: Duration,
     propose_at: Duration,
 }
 
 fn has_run(member: &Member) -> bool {
     !member.client_urls.is_empty()
+}
+
+fn ids(members: &Members, is_wanted: impl Fn(&Member) -> bool) -> Vec<u64> {
+    let wanted = members.iter().filter(|member| is_wanted(member));
+    wanted.map(|member| member.id).collect()
+}
+
+fn shares_url(member: &Member, process: &Standing) -> bool {
+    member.peer_urls.iter().any(|url| process.peer_urls.contains(url))
 }
 
 impl LineageKeeper {
@@ -87,18 +96,19 @@ impl LineageKeeper {
             standing: Standing {
                 member_id: own.id,
                 process: options.first_id,
+                peer_urls: own.peer_urls,
+                started_at: options.started_at.as_millis() as u64,
                 ..Standing::default()
             },
             shared: SharedStanding::default(),
-            advertised_urls: own.peer_urls,
             called_urls: Vec::new(),
             admitted: BTreeMap::new(),
             excluded: BTreeSet::new(),
             rival: None,
             original: None,
+            members_changed_at: 0,
             recovers,
             is_supported: options.features.contains(ClusterFeature::Lineage),
-            started_at: options.started_at,
             proposal_timeout: options.proposal_timeout(),
             propose_at: Duration::ZERO,
         }
@@ -115,6 +125,11 @@ impl LineageKeeper {
         if self.stored != fresh.stored || fresh.write_at.is_some() {
             self.write_at = Some(Duration::ZERO);
         }
+    }
+
+    /// The Unix time in milliseconds.
+    fn unix_time(&self, now: Duration) -> u64 {
+        self.standing.started_at + now.as_millis() as u64
     }
 
     pub(crate) fn shared(&self) -> &SharedStanding {
@@ -194,7 +209,7 @@ impl LineageKeeper {
         }
         let origin = (self.urgent_origin(members))
             .or_else(|| (uses_feature() && !is_injected!(StaysWithoutLineage)).then_some(Origin::Upgrade))?;
-        let time = (self.started_at + now).as_millis() as u64;
+        let time = self.unix_time(now);
         let lineage = Lineage {
             id: self.standing.process,
             origin,
@@ -224,12 +239,8 @@ impl LineageKeeper {
         if !self.is_supported || !is_next || members.get(self.standing.member_id).is_none() {
             return;
         }
-        if is_recovery {
-            self.stored.last_move = Move::default();
-            self.recovers &= lineage.id != self.standing.process;
-        }
-        let awaited = members.iter().filter(|member| !has_run(member));
-        self.adopt(Lineage { index, ..lineage }, awaited.map(|member| member.id).collect());
+        self.recovers &= !(is_recovery && lineage.id == self.standing.process);
+        self.adopt(Lineage { index, ..lineage }, ids(members, |member| !has_run(member)));
         // The admitted peers have taken part in this log.
         self.admitted.clear();
     }
@@ -245,17 +256,32 @@ impl LineageKeeper {
         self.write_at = Some(Duration::ZERO);
     }
 
+    /// Records that an entry has changed the members or their URLs while this process runs.
+    pub(crate) fn on_members_changed(&mut self, now: Duration) {
+        self.members_changed_at = self.unix_time(now);
+    }
+
     /// Records that the entry at `index` has replaced this member's peer URLs.
     pub(crate) fn on_moved(&mut self, mut former_urls: Vec<String>, urls: &[String], index: u64, now: Duration) {
-        former_urls.retain(|url| !urls.contains(url));
-        if !former_urls.is_empty() && index > self.stored.last_move.index {
-            self.stored.last_move = Move {
-                index,
-                time: (self.started_at + now).as_secs(),
-                former_urls,
-            };
-            self.write_at = Some(Duration::ZERO);
+        if former_urls == urls || index <= self.stored.last_move.index {
+            return;
         }
+        if self.has_moved_recently(now) {
+            former_urls.append(&mut self.stored.last_move.former_urls);
+        }
+        former_urls.retain(|url| !urls.contains(url));
+        former_urls.truncate(FORMER_URLS_MAX);
+        let time = self.unix_time(now);
+        self.stored.last_move = Move {
+            index,
+            time,
+            former_urls,
+        };
+        self.write_at = Some(Duration::ZERO);
+    }
+
+    fn has_moved_recently(&self, now: Duration) -> bool {
+        Duration::from_millis(self.unix_time(now).saturating_sub(self.stored.last_move.time)) < FORMER_URL_MEMORY
     }
 
     /// Publishes the standing, which must not lag behind the lineage or the leader.
@@ -271,10 +297,13 @@ impl LineageKeeper {
         let standing = Standing {
             claim,
             awaited: self.stored.awaited.clone(),
+            started: ids(members, has_run),
+            peer_urls: self.standing.peer_urls.clone(),
             has_leader: node.leader() != 0 && self.obstacle(node).is_none(),
             is_outdated: self.is_outdated(),
-            moved_at: self.stored.last_move.index,
-            is_at_own_url: own.is_some_and(|own| own.peer_urls.iter().any(|url| self.advertised_urls.contains(url))),
+            moved_in: self.stored.last_move.index,
+            moved_at: self.stored.last_move.time,
+            is_at_own_url: own.is_some_and(|own| shares_url(own, &self.standing)),
             ..self.standing
         };
         if standing != self.standing {
@@ -286,9 +315,8 @@ impl LineageKeeper {
     /// Call it every tick.
     pub(crate) fn tick(&mut self, outgoing: &mut PeerTransportCommands, now: Duration) {
         self.rival.take_if(|rival| now >= rival.met_at + RIVAL_MEMORY);
-        let Move { time, former_urls, .. } = &self.stored.last_move;
-        let is_recent = (self.started_at + now).saturating_sub(Duration::from_secs(*time)) < FORMER_URL_MEMORY;
-        let calls = is_recent && !self.is_outdated() && !is_injected!(ForgetsFormerUrls);
+        let former_urls = &self.stored.last_move.former_urls;
+        let calls = self.has_moved_recently(now) && !self.is_outdated() && !is_injected!(ForgetsFormerUrls);
         let urls = if calls { &former_urls[..] } else { &[] };
         if self.called_urls != urls {
             self.called_urls = urls.to_vec();
@@ -313,146 +341,6 @@ impl LineageKeeper {
                 }
                 self.write_at = Some(next_tick + WRITE_RETRY_PAUSE);
             }
-        }
-    }
-
-    pub(crate) fn on_meeting(
-        &mut self,
-        meeting: Meeting,
-        node: &Node,
-        members: &Members,
-        outgoing: &mut PeerTransportCommands,
-        now: Duration,
-    ) {
-        if !self.is_supported || meeting.standing.process == self.standing.process {
-            return;
-        }
-        self.publish(node, members);
-        let id = meeting.id;
-        let peer = &meeting.standing;
-        match (meeting.contact, self.standing.admits(peer)) {
-            (Contact::Original, _) => self.meet_original(peer),
-            (Contact::Peer, _) if id == self.standing.member_id => self.meet_copy(peer),
-            (Contact::OtherCluster, _) => self.meet_other_cluster(peer, members, now),
-            (Contact::Peer, Ok(())) if meeting.is_admitted => self.meet_fellow(meeting, node, members, outgoing),
-            (Contact::Peer, Ok(())) => {}
-            (Contact::Peer, Err(mismatch)) => {
-                if meeting.is_admitted {
-                    self.exclude(id, outgoing);
-                }
-                let reason = format!("this member and member {id:x} refuse each other: {mismatch}; {RUNBOOK}");
-                self.meet_rival(id, peer, reason, now);
-            }
-        }
-        self.publish(node, members);
-    }
-
-    fn exclude(&mut self, id: u64, outgoing: &mut PeerTransportCommands) {
-        // The peer's standing may have changed since it was admitted, and new streams show the present one.
-        if self.excluded.len() < ADMITTED_MAX && self.excluded.insert(id) {
-            outgoing.push(TransportCommand::Disconnect(id));
-        }
-    }
-
-    fn meet_fellow(&mut self, meeting: Meeting, node: &Node, members: &Members, outgoing: &mut PeerTransportCommands) {
-        let Meeting { id, standing: peer, .. } = meeting;
-        self.excluded.remove(&id);
-        match (self.stored.claim.lineage(), peer.claim) {
-            // A leader that commits alone has applied every addition, unless its directory is an old copy.
-            (Some(_), Claim::Founded(_)) => {
-                let is_current = node.is_leader() && node.is_sole_voter() && !node.has_pending_conf_change();
-                if is_current && peer.has_leader && members.get(id).is_none() && !members.is_removed(id) {
-                    self.outdate(format!("its directory is from before member {id:x} joined the cluster"));
-                }
-            }
-            (Some(_), _) => {}
-            (None, Claim::Founded(lineage)) => {
-                self.adopt(lineage, peer.awaited);
-                self.publish(node, members);
-                self.admitted.remove(&id);
-                for (id, earlier) in std::mem::take(&mut self.admitted) {
-                    if self.standing.admits(&earlier).is_err() {
-                        self.exclude(id, outgoing);
-                    }
-                }
-            }
-            (None, _) if self.admitted.len() < ADMITTED_MAX => drop(self.admitted.insert(id, peer)),
-            (None, _) => {}
-        }
-    }
-
-    /// Handles a peer that this member refuses.
-    fn meet_rival(&mut self, id: u64, peer: &Standing, reason: String, now: Duration) {
-        if let (Some(own), Some(other)) = (self.stored.claim.lineage(), peer.claim.lineage())
-            && peer.has_leader
-            && own.id != other.id
-            && other.outranks(own)
-        {
-            let cause = match other.origin {
-                Origin::Restore { .. } if other.founded_at > own.founded_at => "was restored without this member",
-                Origin::Recovery { .. } if other.founded_at > own.founded_at => "was recovered without this member",
-                _ => "existed before this member's was bootstrapped",
-            };
-            return self.outdate(format!("the cluster of member {id:x} {cause}"));
-        }
-        let is_founding = matches!(self.standing.claim, Claim::Founding(_));
-        let has_better_rival = self.rival.as_ref().is_some_and(|rival| rival.is_decisive);
-        if peer.has_leader || is_founding && !peer.is_outdated && !has_better_rival {
-            self.rival = Some(Rival {
-                reason,
-                is_decisive: is_founding && peer.has_leader,
-                met_at: now,
-            });
-        }
-    }
-
-    /// Handles a process of another cluster that calls this member, or responds at a member's address. Addresses are
-    /// reused, so it can outdate this member only if it was restored from this cluster's data.
-    fn meet_other_cluster(&mut self, peer: &Standing, members: &Members, now: Duration) {
-        let lineages = self.stored.claim.lineage().zip(peer.claim.lineage());
-        let Some((own, other)) = lineages.filter(|(own, other)| peer.has_leader && other.outranks(own)) else {
-            return;
-        };
-        let is_known = |id| members.get(id).is_some() || members.is_removed(id);
-        let is_successor = matches!(other.origin, Origin::Restore { source_member, .. } if is_known(source_member));
-        let id = peer.member_id;
-        if is_successor && other.founded_at > own.founded_at {
-            self.outdate(format!("the cluster of member {id:x} was restored without this member"));
-        } else if members.iter().count() == 1 {
-            self.rival = Some(Rival {
-                reason: format!("member {id:x} of another cluster calls this member as one of its own; {RUNBOOK}"),
-                is_decisive: true,
-                met_at: now,
-            });
-        }
-    }
-
-    /// Handles another process that runs as this member. The one that has followed the member's last move stays.
-    fn meet_copy(&mut self, copy: &Standing) {
-        let rank = |one: &Standing| (one.moved_at, one.is_at_own_url);
-        let id = |one: &Standing| one.claim.lineage().map(|lineage| lineage.id);
-        let has_same_lineage = id(copy).is_some() && id(copy) == id(&self.standing);
-        if has_same_lineage && !copy.is_outdated && copy.moved_at > 0 && rank(copy) > rank(&self.standing) {
-            self.outdate("the member has moved to another peer URL, where it runs on a copy of this directory".into());
-        }
-    }
-
-    fn meet_original(&mut self, original: &Standing) {
-        let is_this_member = [0, self.standing.member_id].contains(&original.member_id);
-        if is_this_member && !original.is_outdated && self.original.is_none() {
-            let reason = "this member still runs at its old peer URL, so this copy could form a second cluster; stop \
-                          the member there, and restart this one";
-            tracing::error!("{reason}");
-            self.original = Some(reason.to_string());
-        }
-    }
-
-    fn outdate(&mut self, cause: String) {
-        if self.stored.outdated.is_none() && !is_injected!(ServesWhenOutdated) {
-            let reason = format!("this member is outdated: {cause}; it keeps its data, and serves nothing; {RUNBOOK}");
-            tracing::error!("{reason}");
-            self.stored.outdated = Some(reason);
-            self.write_at = Some(Duration::ZERO);
         }
     }
 }
