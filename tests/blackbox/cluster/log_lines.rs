@@ -164,11 +164,17 @@ fn member_of_another_cluster_logs_etcds_error() {
     let other = &mut cluster.members[2];
     other.stop();
     std::fs::remove_dir_all(other.data_directory()).expect("a directory");
-    other.set_overrides(&[
+    let flags = [
         format!("--initial-cluster={}={}", other.name(), other.peer_url()),
         "--initial-cluster-token=other".into(),
-    ]);
+        // The member bootstraps only if the calls of the cluster do not reach it.
+        "--listen-peer-urls=http://127.0.0.1:0".into(),
+    ];
+    other.set_overrides(&flags);
     other.restart();
+    other.stop();
+    other.set_overrides(&flags[..2]);
+    other.spawn().expect("the member starts");
     for server in &cluster.members[..2] {
         wait_for_text(server, r#""error":"cluster ID mismatch""#);
     }

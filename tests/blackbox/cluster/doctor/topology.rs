@@ -10,12 +10,16 @@ use support::{block_on, etcd, wait};
 
 const SPLIT: &str = "CRITICAL There is more than one cluster";
 
-/// Restarts a member without its data, as the only one of its `--initial-cluster`.
+/// Restarts a member without its data, as the only one of its `--initial-cluster`. ringd goes through with that only
+/// if the calls of its peers do not reach it.
 pub fn restart_empty_and_alone(member: &mut Server) {
     member.kill();
     fs::remove_dir_all(member.data_directory()).expect("the data is removed");
     let name = member.name().to_string();
     member.set_initial_cluster(&name, format!("{name}={}", member.peer_url()), false);
+    if member.program() == RINGD {
+        member.set_overrides(&["--listen-peer-urls=http://127.0.0.1:0".to_string()]);
+    }
     member.restart();
 }
 

@@ -136,9 +136,9 @@ fn backup_bootstraps_a_mixed_cluster() {
         .map(|(name, member)| format!("{name}=http://{}", member.peer_address()))
         .collect();
     for member in &cluster.members {
-        let restore = match member.program() {
-            Program::Ringd => ringctl,
-            _ => etcdutl,
+        let (restore, unchanged_revision): (fn(&[&str]) -> String, _) = match member.program() {
+            Program::Ringd => (ringctl, "--keep-revisions"),
+            _ => (etcdutl, "--bump-revision=0"),
         };
         restore(&[
             "snapshot",
@@ -150,7 +150,7 @@ fn backup_bootstraps_a_mixed_cluster() {
             &format!("--initial-advertise-peer-urls=http://{}", member.peer_address()),
             "--initial-cluster-token=restored",
             "--skip-hash-check=false",
-            "--bump-revision=0",
+            unchanged_revision,
         ]);
     }
     cluster
