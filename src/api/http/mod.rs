@@ -201,8 +201,10 @@ pub(super) fn handle(
         Route::RestartCheck => return debug_restart::handle(env, peers, net, exchange, allowed_origin),
         Route::Endpoint(endpoint) => endpoint,
     };
+    // The assembly's advice is wrong for a member that its lineage keeps out of service.
     if endpoint.is_linearizable()
         && role != ListenerRole::Peer
+        && !env.raft_status().yields_to_lineage()
         && let Some(obstacle) = env
             .settings
             .peers

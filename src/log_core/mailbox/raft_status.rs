@@ -64,6 +64,11 @@ impl SharedRaftStatus {
         self.is_contested.store(is_contested, Ordering::Relaxed);
     }
 
+    /// Whether the member yields because of its lineage, and not because of [`Self::set_contested`].
+    pub fn yields_to_lineage(&self) -> bool {
+        self.states().contains(MemberState::Contested) && !self.is_contested.load(Ordering::Relaxed)
+    }
+
     /// Publishes the watchdog's verdict. A stuck core is also late.
     pub fn set_progress(&self, stuck: MemberStates, has_late_core: bool) {
         self.stuck.store(stuck.to_bits(), Ordering::Relaxed);

@@ -22,12 +22,19 @@ move() {
     step 2
     eventually logged "${2:-this member and a peer have moved}"
 }
-# An old member that was left running keeps the others from using the new URLs.
-on 3
-systemctl start --no-block ringd
+# An old member that was left running keeps its copy from serving at the new URL.
+on 2
+cp -a "$machine" original
+machine=$PWD/original configure "ETCD_DATA_DIR=$PWD/original/data"
+machine=$PWD/original systemctl start --no-block ringd
 eventually curl -sf "$PEER_URL/members"
 move 2 'still runs at its old peer URL'
-for n in 2 3; do on $n; crash; done
+readyz_names_the_original() {
+    curl -s http://127.0.2.2:2379/readyz | grep 'still runs at its old peer URL'
+}
+eventually readyz_names_the_original
+crash
+machine=$PWD/original crash
 # The third machine arrives only after its URL has been stored.
 move 1
 on 2
