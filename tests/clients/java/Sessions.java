@@ -11,11 +11,13 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 
 /** Runs jetcd for the client matrix. tests/blackbox/cluster/client_matrix/clients.rs describes its input and output. */
-public record Sessions(String name, String endpoints, long ttl, long deadline, long pauseMs) implements Runnable {
+public record Sessions(String name, String endpoints, long ttl, long deadline, long pauseMs, long revision)
+    implements Runnable {
     public static void main(String[] arguments) {
         var in = new Scanner(System.in);
         while (in.hasNext()) {
-            new Thread(new Sessions(in.next(), in.next(), in.nextLong(), in.nextLong(), in.nextLong())).start();
+            new Thread(new Sessions(in.next(), in.next(), in.nextLong(), in.nextLong(), in.nextLong(), in.nextLong()))
+                .start();
         }
         System.exit(0);
     }
@@ -49,7 +51,7 @@ public record Sessions(String name, String endpoints, long ttl, long deadline, l
             .onError(error -> report("note", "lease: " + error))
             .onCompleted(() -> report("lease-lost", "no renewal within the TTL"))
             .build());
-        client.getWatchClient().watch(key, WatchOption.builder().withRevision(1).build(),
+        client.getWatchClient().watch(key, WatchOption.builder().withRevision(revision).build(),
             response -> response.getEvents().forEach(event -> report("event", event.getKeyValue().getVersion())),
             error -> report("note", "watch: " + error),
             () -> report("watch-ended", "closed"));

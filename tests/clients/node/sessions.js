@@ -14,7 +14,7 @@ function hostPolicy() {
   return { execute: async call => (policy.state === CircuitState.HalfOpen ? call() : policy.execute(call)) };
 }
 
-async function run(name, endpoints, ttl, deadline, pauseMs) {
+async function run(name, endpoints, ttl, deadline, pauseMs, revision) {
   const report = (what, detail) => console.log(`${name} ${what} ${detail}`.replaceAll('\n', ' '));
 
   // Repeats a call until it succeeds, and reports each failure. The deadline includes the client's own retries.
@@ -43,7 +43,7 @@ async function run(name, endpoints, ttl, deadline, pauseMs) {
   });
   report('lease', await lease.grant());
   lease.on('lost', error => report('lease-lost', error));
-  const watcher = client.watch().key(name).startRevision('1').watcher();
+  const watcher = client.watch().key(name).startRevision(revision).watcher();
   watcher.on('put', pair => report('event', pair.version));
   watcher.on('error', error => report('watch-ended', error));
   for (;;) {

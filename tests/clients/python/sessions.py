@@ -114,11 +114,10 @@ class Json:
 class Session:
     def __init__(self, kind: str, line: str) -> None:
         self.name, endpoints, *numbers = line.split()
-        self.ttl, self.deadline, self.pause_ms = map(int, numbers)
+        self.ttl, self.deadline, self.pause_ms, self.next_revision = map(int, numbers)
         self.transport = Json(endpoints) if kind == "json" else Grpc(endpoints, kind)
         self.key = base64.b64encode(self.name.encode()).decode()
         self.token = ""
-        self.next_revision = 1
 
     def report(self, what: str, detail: object) -> None:
         os.write(1, f"{self.name} {what} {detail}".replace("\n", " ").encode() + b"\n")

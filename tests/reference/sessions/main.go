@@ -30,6 +30,7 @@ var certificates = os.Getenv("RINGD_SESSION_CERTIFICATES")
 type session struct {
 	name, endpoints        string
 	ttl, deadline, pauseMs int64
+	revision               int64
 }
 
 func must[T any](value T, err error) T {
@@ -60,7 +61,7 @@ func main() {
 	}
 	for {
 		var s session
-		if _, err := fmt.Scanln(&s.name, &s.endpoints, &s.ttl, &s.deadline, &s.pauseMs); err != nil {
+		if _, err := fmt.Scanln(&s.name, &s.endpoints, &s.ttl, &s.deadline, &s.pauseMs, &s.revision); err != nil {
 			return
 		}
 		go s.run()
@@ -104,7 +105,7 @@ func (s session) run() {
 	})
 	s.report("lease", int64(lease.ID))
 	go s.renew(client, lease.ID)
-	go s.watch(client, 1)
+	go s.watch(client, s.revision)
 	for {
 		retry(s, func(ctx context.Context) (*clientv3.PutResponse, error) { return client.Put(ctx, s.name, "") })
 		s.report("put", "ok")

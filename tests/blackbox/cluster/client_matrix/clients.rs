@@ -1,8 +1,8 @@
 //! Runs the client programs, and records what their sessions report.
 //!
-//! Each line of a program's input, `NAME ENDPOINTS TTL_S DEADLINE_S PAUSE_MS`, starts a session with connections of its
-//! own. It logs in as root, keeps a lease alive, watches the key `NAME`, and puts that key after every pause. Each line
-//! of the output is `NAME` and one of:
+//! Each line of a program's input, `NAME ENDPOINTS TTL_S DEADLINE_S PAUSE_MS REVISION`, starts a session with
+//! connections of its own. It logs in as root, keeps a lease alive, watches the key `NAME` from `REVISION`, and puts
+//! that key after every pause. Each line of the output is `NAME` and one of:
 //!
 //! * `lease ID`, `put ok` or `event VERSION`;
 //! * `call-failed`, `token-refused`, `lease-lost` or `watch-ended`, with the reason;
@@ -63,6 +63,8 @@ pub struct Clients {
     processes: [Child; CLIENTS.len()],
     sessions: Arc<Mutex<BTreeMap<String, Session>>>,
     pub started: Instant,
+    /// The revision from which new sessions watch.
+    pub first_revision: i64,
     _descriptors: NamedTempFile,
 }
 
@@ -76,6 +78,7 @@ impl Clients {
             processes: CLIENTS.map(|client| command(client, descriptors.path()).spawn().expect(client)),
             sessions: Arc::default(),
             started: Instant::now(),
+            first_revision: 1,
             _descriptors: descriptors,
         };
         for process in &mut clients.processes {
@@ -101,7 +104,11 @@ impl Clients {
         let all = CLIENTS.into_iter().zip(&self.processes);
         for (client, process) in all.filter(|(client, _)| chosen.contains(client)) {
             let name = format!("{client}/{suffix}");
-            let line = format!("{name} {} {ttl} {deadline} {pause}\n", endpoints.join(","));
+            let line = format!(
+                "{name} {} {ttl} {deadline} {pause} {}\n",
+                endpoints.join(","),
+                self.first_revision
+            );
             let mut sessions = self.sessions.lock().expect("not poisoned");
             sessions.entry(name).or_default().client = client;
             let mut input = process.stdin.as_ref().expect("a pipe");

@@ -48,7 +48,8 @@ pub fn restarted_after_a_restore(run: &mut Run) {
     bump::save(&Server::start(Program::Ringd, &[]), file.path());
     let snapshot = format!("--initial-snapshot={}", file.path().display());
     run.bootstrap(&["--initial-cluster-state=auto", &snapshot]);
-    assert!(run.subject().put("raised", "") > 1_000_000_000_000);
+    run.clients.first_revision = run.subject().put("raised", "");
+    assert!(bump::RAISED_REVISIONS.contains(&run.clients.first_revision));
     restart(run, OTHER);
 }
 

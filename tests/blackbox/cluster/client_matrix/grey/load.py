@@ -70,7 +70,7 @@ class Load:
                 name = f"{client}/{first + 1}"
                 endpoints = ",".join(f"{host}:2379" for host in hosts[first:] + hosts[:first])
                 self.sessions.append(name)
-                print(name, endpoints, self.lease_ttl, self.deadline, PAUSE_MS, file=program.stdin, flush=True)
+                print(name, endpoints, self.lease_ttl, self.deadline, PAUSE_MS, 1, file=program.stdin, flush=True)
         wait_until("every session works", lambda: not self.without("event"))
         # All sessions can be waiting for the sick member. This shows whether the cluster takes writes meanwhile, and
         # gives every watch events.
