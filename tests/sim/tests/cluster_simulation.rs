@@ -116,6 +116,13 @@ fn cluster_invariants_hold_with_lineages() {
         .covers(counters! { acknowledged bootstraps replaced_volumes restores recoveries moves refused_starts });
 }
 
+/// A member misses a restore that changes the cluster ID, and is then recovered at the URL where the others await it.
+#[test]
+fn cluster_invariants_hold_with_lineages_if_an_awaited_member_is_recovered() {
+    let seed = 1067;
+    site::run(seed, InjectedBug::None, &site::draw_acts(seed)).expect("one cluster serves");
+}
+
 #[test]
 fn cluster_invariants_hold_with_quotas() {
     simulate(8, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])

@@ -111,16 +111,19 @@ impl LineageKeeper {
     }
 
     /// Handles a process of another cluster that responds at the address of the member `id`, or calls this member as
-    /// `id`. Addresses are reused and mistyped, so it counts only in the place of a member that has run.
+    /// `id`. Addresses are reused and mistyped, so it counts only in the place of a member that has run, or of a
+    /// founding member that it has awaited since before this lineage.
     fn meet_other_cluster(&mut self, id: u64, peer: &Standing, members: &Members, now: Duration) {
         let lineages = self.stored.claim.lineage().zip(peer.claim.lineage());
-        let Some((own, other)) = lineages.filter(|(own, other)| peer.has_leader && other.outranks(own)) else {
+        let Some((own, other)) = lineages.filter(|_| peer.has_leader) else {
             return;
         };
         let has_taken_url = (members.get(id)).is_some_and(|member| has_run(member) && shares_url(member, peer));
-        if has_taken_url && other.founded_at > own.founded_at.max(self.members_changed_at) {
+        let has_run_there = other.outranks(own) && peer.started.contains(&id);
+        let was_awaited = other.founded_at < own.founded_at && peer.awaited.contains(&id);
+        if has_taken_url && other.outranks(own) && other.founded_at > own.founded_at.max(self.members_changed_at) {
             self.outdate(replacement(peer.member_id, own, other));
-        } else if members.iter().count() == 1 && peer.started.contains(&id) {
+        } else if members.iter().count() == 1 && (has_run_there || was_awaited) {
             let caller = peer.member_id;
             self.rival = Some(Rival {
                 reason: format!("member {caller:x} of another cluster calls this member as one of its own; {RUNBOOK}"),
