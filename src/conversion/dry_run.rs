@@ -9,12 +9,14 @@ use super::{checks, switch};
 use crate::limits::LOCK_RETRY_INTERVAL;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
 use ringd_disk::space::VolumeSpace;
+use ringd_log_core::boot::file_names::is_snap_file;
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use ringd_storage::pages::CompressionOptions;
 use ringd_storage::wal::Metadata;
+use ringd_storage::wal::is_wal_file;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -194,8 +196,8 @@ fn check_space(
         )
     };
     let saved = [
-        staged + bytes_in(&directories.snap, |_| true)?,
-        bytes_in(&directories.wal, |_| true)?,
+        staged + bytes_in(&directories.snap, is_snap_file)?,
+        bytes_in(&directories.wal, is_wal_file)?,
     ];
     let export = match (missing(freed)?, missing(saved)?) {
         (0, _) => SpaceForExport::Enough,

@@ -4,12 +4,11 @@ use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use crate::limits::JSON_FILE_BYTES_MAX;
 use ringd_disk::file_system::FileSystem;
+use ringd_log_core::boot::file_names::IMPORTED_FILE;
 use ringd_state_machine::state::version::MinorVersion;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// The name of the file in `member/snap` that marks a member as imported from etcd.
-pub const IMPORTED_FILE: &str = "imported.json";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]

@@ -2,9 +2,10 @@
 
 use super::directories::SnapAndWalDirs;
 use super::error::ConversionError;
+use super::files::unless_absent;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::boot::database::has_files_of_ringd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const PREFIX: &str = "saved-";
 /// The ends of the names: the server whose files an import or an export has saved.
@@ -28,17 +29,16 @@ pub(super) fn next_name(directories: &SnapAndWalDirs, server: &str) -> Result<St
     Ok(format!("{PREFIX}{}-{server}", u64::from(highest) + 1))
 }
 
-/// The directories whose whole contents a conversion has carried over, in the order in which to delete them.
+/// Deletes the saved files whose whole contents a conversion has carried over.
 ///
 /// An import also saves ringd's own files if etcd's were copied over them. Those may have the only copy of the writes
-/// in between, so their directories are left out.
-pub fn superseded_directories(
+/// in between, so their directories stay. So do the operator's files, which earlier releases have saved too.
+pub fn delete_superseded(
     system: impl FileSystem + 'static,
     data_directory: &Path,
     wal_directory: &Path,
-) -> Result<Vec<PathBuf>, ConversionError> {
+) -> Result<(), ConversionError> {
     let directories = SnapAndWalDirs::new(system, data_directory, wal_directory);
-    let mut superseded = Vec::new();
     for name in directories.files.names_in(&directories.snap)? {
         let saved = directories.below(&name);
         let is_superseded = match parse(&name) {
@@ -47,9 +47,29 @@ pub fn superseded_directories(
             _ => false,
         };
         if is_superseded {
+            let [snap_files, wal_files] = saved.member_files()?;
             // The directory in `member/snap` goes last, because it holds the proof for both.
-            superseded.extend([saved.wal, saved.snap]);
+            delete(&saved, &saved.wal, &wal_files)?;
+            delete(&saved, &saved.snap, &snap_files)?;
         }
     }
-    Ok(superseded)
+    Ok(())
+}
+
+/// Deletes the files with these `names`, and their `directory` if it is then empty.
+fn delete(saved: &SnapAndWalDirs, directory: &Path, names: &[String]) -> Result<(), ConversionError> {
+    let files = &saved.files;
+    // A link leads to a copy that the operator has made.
+    if !unless_absent(files.status(directory))?.is_some_and(|found| found.is_directory && !found.is_link) {
+        return Ok(());
+    }
+    names.iter().try_for_each(|name| files.remove(&directory.join(name)))?;
+    let kept = files.names_in(directory)?;
+    if !names.is_empty() {
+        tracing::info!(path = %directory.display(), ?kept, "deleted an old copy of this member's data");
+    }
+    if kept.is_empty() {
+        files.remove_directory(directory)?;
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Exchanges a member's files for converted ones, so that a crash at any point leaves one complete state.
 //!
 //! Only files are renamed, and only within the directory that holds them and its subdirectories. So mount points,
-//! symbolic links and a WAL on another disk need no special handling. The steps:
+//! symbolic links and a WAL on another disk need no special handling. The operator's files stay in place. The steps:
 //!
 //! 1. The new files are built and synced in `converting/`, followed by a plan that lists the old files. An export
 //!    puts a guard file in the place of `db`; see `layout`.
@@ -191,7 +191,7 @@ pub(super) fn convert<T, L>(
 fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
     let files = &directories.files;
     let staging = directories.below(CONVERSION_DIRECTORY);
-    let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
+    let [snap_files, wal_files] = directories.member_files()?;
     let server = match direction {
         ImportOrExport::Import => saved::OF_ETCD,
         ImportOrExport::Export => saved::OF_RINGD,
@@ -201,12 +201,8 @@ fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<Da
         direction,
         saved: saved::next_name(directories, server)?,
         wal_directory: directories.wal.display().to_string(),
-        snap_files: files.files_in(&directories.snap)?,
-        wal_files: files
-            .files_in(&directories.wal)?
-            .into_iter()
-            .filter(is_wal_file)
-            .collect(),
+        snap_files,
+        wal_files,
     };
     plan.snap_files.retain(|name| name != PAGE_FILE);
     let text = serde_json::to_vec(&plan).expect("a plan is JSON");

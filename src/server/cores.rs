@@ -342,7 +342,9 @@ impl ServeCoreStartupInputs {
                 leader_changed.clone(),
             ));
             if let Some(hold) = version_hold {
-                let marker = self.page_file.with_file_name(ringd_conversion::IMPORTED_FILE);
+                let marker = self
+                    .page_file
+                    .with_file_name(ringd_log_core::boot::file_names::IMPORTED_FILE);
                 serve::spawn(ringd_api::peers::version_hold::run(handle.clone(), hold, marker));
             }
             serve::spawn(ringd_api::peers::profiles::monitor(handle.clone()));

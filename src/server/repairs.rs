@@ -5,10 +5,12 @@
 use crate::limits::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX};
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::RepairAllowance;
+use ringd_log_core::boot::directory::CORRUPT_FILE;
+use ringd_log_core::boot::file_names::{REPAIR_PREFIX, parse_repair};
 use ringd_log_core::repair::lost_term;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::roles::CpuSet;
-use ringd_storage::wal::CORRUPT_SUFFIX;
+use ringd_storage::wal::is_corrupt_segment;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -17,8 +19,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The period in which `--self-repair-limit` counts repairs.
 const REPAIR_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
-
-const PREFIX: &str = "repair-";
 
 /// The repairs that are recorded in one directory.
 #[derive(Clone, Debug)]
@@ -40,17 +40,13 @@ pub(super) fn unix_time() -> Duration {
 impl RepairHistory {
     /// The number and time of each repair, oldest first.
     fn repairs(&self) -> Vec<(u64, u64)> {
-        let parse = |name: String| {
-            let (number, time) = name.strip_prefix(PREFIX)?.split_once('-')?;
-            Some((number.parse().ok()?, time.parse().ok()?))
-        };
-        let mut repairs: Vec<_> = names(&self.directory).filter_map(parse).collect();
+        let mut repairs: Vec<_> = names(&self.directory).filter_map(|name| parse_repair(&name)).collect();
         repairs.sort_unstable();
         repairs
     }
 
     fn path(&self, (number, time): (u64, u64)) -> PathBuf {
-        self.directory.join(format!("{PREFIX}{number}-{time}"))
+        self.directory.join(format!("{REPAIR_PREFIX}{number}-{time}"))
     }
 
     /// The allowance at `unix_time`, when the log core's clock reads `now`. `None` if repair is turned off.
@@ -114,17 +110,22 @@ impl RepairHistory {
     }
 }
 
+/// The files in `directory` that repairs have set aside. An operator's `db.corrupt` is not among them.
+pub(super) fn corrupt_files(directory: &Path) -> Vec<PathBuf> {
+    let corrupt = names(directory).filter(|name| name == CORRUPT_FILE || is_corrupt_segment(name));
+    corrupt.map(|name| directory.join(name)).collect()
+}
+
 fn tidy(directory: &Path) {
-    let mut kept: Vec<String> = names(directory).filter(|name| name.ends_with(CORRUPT_SUFFIX)).collect();
+    let mut kept = corrupt_files(directory);
     kept.sort_unstable();
-    let bytes = (kept.iter().filter_map(|name| directory.join(name).metadata().ok())).map(|file| file.len());
+    let bytes = (kept.iter().filter_map(|path| path.metadata().ok())).map(|file| file.len());
     let free_min = bytes.sum::<u64>().max(KEPT_FILES_FREE_BYTES_MIN);
     let has_space = OsFileSystem
         .available_bytes(directory)
         .is_ok_and(|free| free >= free_min);
-    for name in kept.iter().rev().skip(if has_space { KEPT_FILES_MAX } else { 0 }) {
-        let path = directory.join(name);
-        match fs::remove_file(&path) {
+    for path in kept.iter().rev().skip(if has_space { KEPT_FILES_MAX } else { 0 }) {
+        match fs::remove_file(path) {
             Ok(()) => tracing::info!(path = %path.display(), "deleted a corrupt file that a repair had set aside"),
             Err(error) => tracing::warn!(path = %path.display(), %error, "failed to delete a corrupt file"),
         }
@@ -134,6 +135,17 @@ fn tidy(directory: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tidying_after_a_repair_keeps_the_operators_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let copies = Vec::from_iter((0..=KEPT_FILES_MAX).map(|number| format!("db-{number}.corrupt")));
+        for name in &copies {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        tidy(directory.path());
+        assert_eq!(names(directory.path()).count(), copies.len());
+    }
 
     #[test]
     fn limit_counts_the_repairs_of_one_period_whatever_the_clock_does() {

@@ -14,12 +14,11 @@ use crate::error::ConversionError;
 use crate::files::unless_absent;
 use ringd_disk::file_system::FileStatus;
 use ringd_log_core::boot::database::{DatabaseKind, GUARD_BYTES, GUARD_MARK, OLD_PAGE_FILE};
+use ringd_log_core::boot::file_names::GUARD_TEMPORARY;
 use ringd_storage::limits::pages::PAGE_BYTES;
 use ringd_storage::pages::raw::RawCommit;
 use std::path::{Path, PathBuf};
 
-/// The guard file's name while it is being written.
-const GUARD_TEMPORARY: &str = "db.guard";
 /// The text of the guard file after its first line.
 const GUARD_TEXT: &str = "
 This is not an etcd database. The data is in db.ringd beside this file and in the write-ahead log, and it belongs to

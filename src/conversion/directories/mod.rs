@@ -9,8 +9,9 @@ use ringd_disk::buffer::ALIGNMENT;
 use ringd_disk::file_system::FileSystem;
 use ringd_disk::space::VolumeSpace;
 use ringd_log_core::boot::database::{DatabaseKind, OLD_PAGE_FILE, PAGE_FILE};
-use ringd_storage::wal::SegmentName;
+use ringd_log_core::boot::file_names::is_snap_file;
 use ringd_storage::wal::offline::is_created_by_ringd;
+use ringd_storage::wal::{SegmentName, is_wal_file};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -88,6 +89,15 @@ impl SnapAndWalDirs {
 
     pub(super) fn both(&self) -> [&Path; 2] {
         [&self.snap, &self.wal]
+    }
+
+    /// The files that a server has written in each of [`Self::both`]. The others are the operator's.
+    pub(super) fn member_files(&self) -> Result<[Vec<String>; 2], ConversionError> {
+        let mut snap = self.files.files_in(&self.snap)?;
+        snap.retain(|name| is_snap_file(name));
+        let mut wal = self.files.files_in(&self.wal)?;
+        wal.retain(|name| is_wal_file(name));
+        Ok([snap, wal])
     }
 
     /// The WAL's segments, in order.

@@ -15,8 +15,10 @@
 
 use super::presence::MemberReport;
 use crate::boot::backup::unstarted_voters;
+use crate::boot::file_names::is_snap_file;
 use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_injected_bugs::is_injected;
+use ringd_storage::wal::{is_corrupt_segment, is_wal_file};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +38,8 @@ const FORCE_FLAG_USED: &str = "force-new-cluster-used";
 pub enum SetAside {
     /// They belong to a former member, and may be the last copy of a write. Only the operator deletes them.
     Removed,
-    /// They belong to a member that has never acknowledged an entry. Only the last ones are kept.
+    /// They belong to a member that has never acknowledged an entry. Only the last ones are kept, and any that
+    /// the operator has put among them.
     Unstarted,
 }
 
@@ -194,7 +197,7 @@ impl MemberVolume {
         }
         // A WAL directory of its own may be a mount point, so its files move instead.
         let mut names = list(disk, &self.wal)?;
-        names.retain(|name| name.ends_with(".wal") || name.ends_with(".tmp"));
+        names.retain(|name| name.ends_with(".wal") || is_wal_file(name) && !is_corrupt_segment(name));
         if !names.is_empty() {
             let path = self.wal.join(reason.directory());
             disk.call(Operation::CreateDirectory { path: path.clone() })?;
@@ -255,9 +258,12 @@ impl MemberVolume {
 /// Frees the name under which files are set aside in `parent`.
 fn make_way(disk: &mut dyn Disk, parent: &Path, reason: SetAside) -> Result<(), DiskError> {
     let name = reason.directory();
+    if reason == SetAside::Unstarted {
+        remove_member_files(disk, &parent.join(name))?;
+    }
     let names = list(disk, parent)?;
-    if reason == SetAside::Unstarted || !names.iter().any(|found| found == name) {
-        return remove_tree(disk, &parent.join(name));
+    if !names.iter().any(|found| found == name) {
+        return Ok(());
     }
     let free = (1..=names.len())
         .map(|number| format!("{name}-{number}"))
@@ -286,17 +292,66 @@ fn rename(disk: &mut dyn Disk, from: PathBuf, to: PathBuf) -> Result<(), DiskErr
     disk.call(Operation::Rename { from, to }).map(drop)
 }
 
-/// Removes a file or directory, if it exists. Follows no link.
-fn remove_tree(disk: &mut dyn Disk, root: &Path) -> Result<(), DiskError> {
+/// Whether a member gives this name to a file or a directory in `member` or below.
+fn is_members_own(name: &str) -> bool {
+    let markers = [
+        UNSTARTED,
+        RECOVERY_ASKED,
+        RECOVERY_FORCED,
+        RECOVERY_REFUSED,
+        RECOVERY_ACCEPTED,
+        FORCE_FLAG_USED,
+    ];
+    markers.contains(&name) || ["snap", "wal", "wal.tmp"].contains(&name) || is_snap_file(name) || is_wal_file(name)
+}
+
+/// Removes a file or a directory, if it exists, except for the operator's files in it. Follows no link.
+fn remove_member_files(disk: &mut dyn Disk, root: &Path) -> Result<(), DiskError> {
     let path = root.to_path_buf();
     match disk.call(Operation::Remove { path: path.clone() }) {
         Err(error) if error.source.kind() == ErrorKind::IsADirectory => {
-            for name in disk.list(root)? {
-                remove_tree(disk, &root.join(name))?;
+            for name in disk.list(root)?.iter().filter(|name| is_members_own(name)) {
+                remove_member_files(disk, &root.join(name))?;
             }
-            disk.call(Operation::RemoveDirectory { path }).map(drop)
+            if disk.list(root)?.is_empty() {
+                disk.call(Operation::RemoveDirectory { path })?;
+            }
+            Ok(())
         }
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringd_disk::memory::MemoryDisk;
+
+    #[test]
+    fn repeated_failed_starts_delete_the_members_files_and_keep_the_operators() {
+        let disk = &mut MemoryDisk::new();
+        let volume = MemberVolume {
+            data: "/data".into(),
+            wal: "/wal".into(),
+        };
+        let create = |disk: &mut MemoryDisk, directory: &str, name: &str| {
+            let path = PathBuf::from(directory);
+            disk.call(Operation::CreateDirectory { path: path.clone() }).unwrap();
+            disk.open(&path.join(name), OpenMode::CreateNew).unwrap();
+        };
+        create(disk, "/data", "notes");
+        create(disk, "/data/member", "backup.db");
+        create(disk, "/wal", "upload.tmp");
+        for _ in 0..3 {
+            volume.begin_start(disk).unwrap();
+            create(disk, "/data/member/snap", "db");
+            create(disk, "/wal", "0.tmp");
+            volume.open(disk).unwrap();
+        }
+        let mut names = |directory: &str| list(disk, Path::new(directory)).unwrap();
+        assert_eq!(names("/data"), ["member.unstarted", "member.unstarted-1", "notes"]);
+        assert_eq!(names("/data/member.unstarted-1"), ["backup.db"]);
+        assert_eq!(names("/wal"), ["member.unstarted", "upload.tmp"]);
     }
 }

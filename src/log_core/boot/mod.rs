@@ -6,13 +6,14 @@
 //! [`start`] has the steps in order. `database`, `pairing` and `directory` check and open the files, `restore` rebuilds
 //! the state. `backup` creates a member's directory and `defragment` shrinks its page file, both while no log core
 //! runs. `installation` completes the installation of a snapshot, and `repair` prepares another attempt after a corrupt
-//! file.
+//! file. `file_names` tells a member's files from the operator's.
 
 pub mod backup;
 pub mod database;
 pub mod defragment;
 pub mod directory;
 mod error;
+pub mod file_names;
 pub(super) mod installation;
 mod options;
 pub mod pairing;

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 pub const LINEAGE_FILE: &str = "lineage";
-const TEMPORARY_FILE: &str = "lineage.new";
+pub(crate) const TEMPORARY_LINEAGE_FILE: &str = "lineage.new";
 const FORMAT: u32 = 1;
 /// Far more than the URLs and IDs of any membership take.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -93,7 +93,11 @@ impl StoredLineage {
 
     /// Replaces the file in `snap`, durably.
     pub(crate) fn write(&self, disk: &mut impl Disk, snap: &Path) -> Result<(), DiskError> {
-        disk.write_atomically(&snap.join(LINEAGE_FILE), &snap.join(TEMPORARY_FILE), self.encode())?;
+        disk.write_atomically(
+            &snap.join(LINEAGE_FILE),
+            &snap.join(TEMPORARY_LINEAGE_FILE),
+            self.encode(),
+        )?;
         let path = snap.to_path_buf();
         disk.call(Operation::SyncDirectory { path }).map(drop)
     }
@@ -145,7 +149,7 @@ impl LineageWriter {
 
     /// Call it only while the writer is idle.
     pub(super) fn begin(&mut self, stored: &StoredLineage) {
-        let path = self.snap.join(TEMPORARY_FILE);
+        let path = self.snap.join(TEMPORARY_LINEAGE_FILE);
         self.buffer = Some(stored.encode());
         self.steps.push_back(Operation::Remove { path: path.clone() });
         self.steps.push_back(Operation::Open {
@@ -180,7 +184,7 @@ impl LineageWriter {
                     Operation::Sync { file },
                     Operation::Close { file },
                     Operation::Rename {
-                        from: self.snap.join(TEMPORARY_FILE),
+                        from: self.snap.join(TEMPORARY_LINEAGE_FILE),
                         to: self.snap.join(LINEAGE_FILE),
                     },
                     Operation::SyncDirectory {

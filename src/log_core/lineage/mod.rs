@@ -52,5 +52,6 @@ mod standing;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use file::TEMPORARY_LINEAGE_FILE;
 pub use file::{LINEAGE_FILE, LineageFileError};
 pub use standing::{Claim, Contact, Lineage, Meeting, Mismatch, Origin, SharedStanding, Standing};

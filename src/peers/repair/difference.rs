@@ -1,13 +1,11 @@
 //! Keeps the warning that the members' data differs across restarts (safety rule 53).
 
+use ringd_log_core::boot::file_names::DIFFERENCE_FILE;
 use ringd_log_core::peer_protocol::hashes::Difference;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-
-/// A file beside the page file, which exists while the warning holds. It is empty unless this member is outvoted.
-const DIFFERENCE_FILE: &str = "data-differs";
 
 pub(crate) fn recorded(directory: &Path) -> Option<Difference> {
     match fs::metadata(directory.join(DIFFERENCE_FILE)).ok()?.len() {

@@ -5,14 +5,14 @@
 //! the copies, and neither does an export. They stay for the operator until the next compaction, because before that
 //! the member's own history has the deleted values too.
 
-use ringd_conversion::superseded_directories;
+use crate::repairs::corrupt_files;
+use ringd_conversion::delete_superseded;
 use ringd_log_core::boot::BootOptions;
-use ringd_log_core::boot::directory::{CORRUPT_FILE, snap_directory};
+use ringd_log_core::boot::directory::snap_directory;
 use ringd_log_core::core::LogCore;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::roles::CpuSet;
-use ringd_storage::wal::{CORRUPT_SUFFIX, SegmentName};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -59,24 +59,12 @@ impl OldCopies {
 }
 
 fn delete(data: &Path, wal: &Path) -> io::Result<()> {
-    let mut files = vec![snap_directory(data).join(CORRUPT_FILE)];
-    for entry in fs::read_dir(wal)? {
-        let name = entry?.file_name();
-        let original = name.to_str().and_then(|name| name.strip_suffix(CORRUPT_SUFFIX));
-        files.extend(original.and_then(SegmentName::parse).map(|_| wal.join(&name)));
-    }
-    remove_all(&files, |path| fs::remove_file(path))?;
-    let directories = superseded_directories(OsFileSystem, data, wal).map_err(io::Error::other)?;
-    remove_all(&directories, |path| fs::remove_dir_all(path))
-}
-
-fn remove_all(paths: &[PathBuf], remove: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    for path in paths {
-        match remove(path) {
+    for path in [corrupt_files(&snap_directory(data)), corrupt_files(wal)].concat() {
+        match fs::remove_file(&path) {
             Ok(()) => tracing::info!(path = %path.display(), "deleted an old copy of this member's data"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
         }
     }
-    Ok(())
+    delete_superseded(OsFileSystem, data, wal).map_err(io::Error::other)
 }

@@ -37,7 +37,7 @@ pub(super) const WAL_SPACE_RETRY: Duration = Duration::from_secs(1);
 
 /// etcd's temporary names. They alternate because the next preallocation starts while the previous file is still being
 /// renamed.
-const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
+pub(super) const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PreallocationStep {

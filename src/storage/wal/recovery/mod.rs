@@ -117,7 +117,9 @@ pub fn create<D: Disk + ?Sized>(
         PathBuf::from(temporary)
     };
     disk.call(Operation::CreateDirectory { path: staging.clone() })?;
-    remove_leftovers(disk, &staging, |name| !in_place || name.ends_with(".tmp"))?;
+    remove_leftovers(disk, &staging, |name| {
+        is_wal_file(name) && !replace::is_corrupt_segment(name)
+    })?;
 
     let temporary = staging.join("0.tmp");
     let (file, _) = disk.open(&temporary, OpenMode::CreateNew)?;
@@ -140,7 +142,15 @@ pub fn create<D: Disk + ?Sized>(
 }
 
 fn is_temporary(name: &str) -> bool {
-    name.ends_with(".tmp") && StoredTerm::parse(name).is_none()
+    preallocate::TEMPORARY.contains(&name)
+}
+
+/// Whether ringd or etcd gives this name to a file of a WAL. Any other file in its directory is the operator's.
+pub fn is_wal_file(name: &str) -> bool {
+    SegmentName::parse(name).is_some()
+        || is_temporary(name)
+        || StoredTerm::parse(name).is_some()
+        || replace::is_corrupt_segment(name)
 }
 
 /// Removes the files that an earlier process left, selected by name.

@@ -20,6 +20,11 @@ use std::path::Path;
 /// Appended to the name of a corrupt file that is kept for the operator.
 pub const CORRUPT_SUFFIX: &str = ".corrupt";
 
+/// Whether a file is a segment that [`replace`] has set aside.
+pub fn is_corrupt_segment(name: &str) -> bool {
+    name.strip_suffix(CORRUPT_SUFFIX).and_then(SegmentName::parse).is_some()
+}
+
 /// The findings in the records before each segment's first corruption.
 #[derive(Debug, Default)]
 pub struct ValidRecordsScan {

@@ -138,6 +138,46 @@ fn saved_files_are_deleted_at_the_next_compaction_and_the_way_back_stays_open() 
     assert!(has_saved(&server, "saved-3-etcd"));
 }
 
+#[test]
+fn operators_files_outlast_conversions_and_the_deletion_of_saved_files() {
+    let elsewhere = tempfile::tempdir().expect("a directory");
+    let wal = elsewhere.path().join("wal");
+    let flag = format!("--wal-dir={}", text(&wal));
+    let mut server = killed_etcd(Program::Reference, &[&flag]);
+    let snap = member_path(&server, "snap");
+    let mut own = Vec::from(["db.bak", "before-migration.db", "db.corrupt"].map(|name| snap.join(name)));
+    own.extend(["copy.wal", "upload.tmp"].map(|name| wal.join(name)));
+    own.iter().for_each(|path| fs::write(path, "mine").expect("a file"));
+    restart_as(&mut server, Program::Ringd);
+    server.stop();
+    let before_export = names_in(&snap);
+    ProcessOutput::of(ringctl(&server, &["export", "--etcd-version=3.7", &flag])).expect(0, &[]);
+    // A file of ringd that outlasted the export would apply again after the next import.
+    let mut left = names_in(&snap);
+    left.retain(|name| before_export.contains(name) && !own.contains(&snap.join(name)));
+    assert_eq!(left, ["db", "saved-1-etcd"]);
+
+    // An earlier release has saved the operator's files too, and the operator has moved a directory to another disk.
+    let archive = elsewhere.path().join("archive");
+    fs::rename(wal.join("saved-1-etcd"), &archive).expect("the directory moves");
+    symlink(&archive, wal.join("saved-1-etcd")).expect("a link");
+    own.extend([snap.join("saved-1-etcd/db.bak"), archive.join(FIRST_SEGMENT)]);
+    fs::write(snap.join("saved-1-etcd/db.bak"), "mine").expect("a file");
+    server.restart();
+    server.compact(server.put("other", ""));
+    wait::until("the saved files are deleted", || !snap.join("saved-3-etcd").exists());
+    assert_eq!(names_in(&snap.join("saved-1-etcd")), ["db.bak"]);
+    assert!(!snap.join("saved-2-ringd").exists() && !wal.join("saved-2-ringd").exists());
+    own.iter().for_each(|path| assert!(path.exists(), "{path:?}"));
+}
+
+fn names_in(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).expect("a directory").flatten();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
+    names.sort();
+    names
+}
+
 /// A database restored by etcdutl still has the old cluster's raft `confState`.
 #[test]
 fn directory_restored_by_etcdutl_starts_as_the_new_cluster() {
