@@ -9,8 +9,9 @@
 //! the retry of a round that raft has silently dropped (safety rule 15) is just another round, and reads do not starve
 //! on a network slower than the retry interval. If the leader changes, the rounds restart as one.
 //!
-//! The same rounds confirm leadership for lease renewals and lease expiry (safety rule 20). A follower's first round
-//! after startup gives the index that it must reach before it serves clients (safety rule 30).
+//! The same rounds confirm leadership for lease renewals and lease expiry (safety rule 20). No request waits for
+//! the round of an expiry, so a round stays in flight without waiters too: its response may take longer than any retry.
+//! A follower's first round after startup gives the index that it must reach before it serves clients (safety rule 30).
 
 use super::read_pacer::ReadPacer;
 use crate::consensus::node::{Node, ReadIndex};
@@ -172,12 +173,11 @@ impl ReadIndexRounds {
         };
         if let Some(newest) = self.rounds.back() {
             let is_overdue = now >= newest.sent_at + self.retry;
-            let is_useless = is_overdue && !is_starting && self.rounds.iter().all(|round| round.waiting.is_empty());
-            if has_changed || is_useless || !can_send {
+            if has_changed || !can_send {
                 counters.reads_failed += u64::from(has_changed && !is_starting);
                 let earlier = self.rounds.drain(..).flat_map(|round| round.waiting);
                 self.waiting.splice(..0, earlier);
-            } else if is_overdue && !is_starting {
+            } else if is_overdue && !is_starting && self.rounds.iter().any(|round| !round.waiting.is_empty()) {
                 tracing::warn!("retry-timeout" = ?self.retry, "waiting for ReadIndex response took too long, retrying");
             }
         }

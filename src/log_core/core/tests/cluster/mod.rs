@@ -51,6 +51,8 @@ struct Cluster {
     lost: Vec<MessageType>,
     /// A message type that is dropped only for one recipient.
     lost_to: Option<(u64, MessageType)>,
+    /// While this is `Some`, the messages to member 1 collect here, for the test to deliver.
+    withheld: Option<Vec<RaftMessage>>,
     in_flight: VecDeque<RaftMessage>,
     replies: Vec<(u64, Reply)>,
     /// Snapshots that were sent and not delivered.
@@ -68,6 +70,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             lost: Vec::new(),
             lost_to: None,
+            withheld: None,
             in_flight: VecDeque::new(),
             replies: Vec::new(),
             snapshots: Vec::new(),
@@ -153,7 +156,9 @@ impl Cluster {
                 let is_lost = self.cut.contains(&(message.from, message.to))
                     || self.lost.contains(&kind)
                     || self.lost_to == Some((message.to, kind));
-                if let Some(harness) = self.up.get_mut(&message.to).filter(|_| !is_lost) {
+                if let Some(withheld) = self.withheld.as_mut().filter(|_| message.to == 1) {
+                    withheld.push(message);
+                } else if let Some(harness) = self.up.get_mut(&message.to).filter(|_| !is_lost) {
                     let event = TransportEvent::Message(Box::new(message));
                     harness.core.handle_peer(event, harness.now);
                 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::leases::hold::LEASE_HOLD_MAX;
+use crate::requests::read_index::RAFT_READ_RETRY_TICKS;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 
 const LEASE: i64 = 77;
@@ -177,6 +178,30 @@ fn rule_20_time_without_a_quorum_does_not_count() {
     cluster.tick_for(3 * TICK);
     assert!(cluster.renews_short_lease(1));
     cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
+}
+
+/// An etcd follower responds to a heartbeat only after its sync, so every response is later than the round's retry.
+#[test]
+fn rule_20_abandoned_lease_expires_although_every_response_is_late() {
+    let delay = RAFT_READ_RETRY_TICKS as usize + 1;
+    for ticks_per_sync in [1, 3] {
+        let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+        cluster.withheld = Some(Vec::new());
+        let mut responses = Vec::new();
+        for tick in 0..(6 * SECOND.as_millis() / TICK.as_millis()) as usize {
+            cluster.tick();
+            responses.push(cluster.withheld.replace(Vec::new()).unwrap());
+            if tick % ticks_per_sync == 0 {
+                let leader = cluster.up.get_mut(&1).unwrap();
+                for message in responses.drain(..responses.len().saturating_sub(delay)).flatten() {
+                    let event = TransportEvent::Message(Box::new(message));
+                    leader.core.handle_peer(event, leader.now);
+                }
+            }
+            assert_eq!(cluster.leaders(), [1]);
+        }
+        assert!(!cluster.has_short_lease(), "{ticks_per_sync}");
+    }
 }
 
 /// Followers that respond only between slow syncs, and cores that are late or stuck again and again.
