@@ -1,5 +1,7 @@
 //! `--check-config`: the checks of a startup that take no port and write no file, so that they can run beside a member.
 
+use super::assembly::snapshot;
+use super::repairs::unix_time;
 use super::resources::{check_listen_addresses, warn_of_foreign_addresses};
 use super::security::TlsContexts;
 use super::{ServerError, peer_certificates, preflight, requested_driver, root_password, system};
@@ -8,15 +10,14 @@ use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::log::LogOutput;
 use ringd_conversion::SnapAndWalDirs;
-use ringd_conversion::backup_hash;
 use ringd_log_core::budget::MemoryBudget;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::lookup::retry_unresolved;
 use ringd_reactor::roles::{AvailableCpus, assign};
 use ringd_reactor::start::choose;
+use ringd_state_machine::state::members::initial_members;
 use ringd_tls::{TlsContext, check_validity};
 use std::ops::ControlFlow;
-use std::path::Path;
 
 /// Returns the problems of a configuration that has been parsed, and logs its warnings.
 pub fn problems(config: &Config) -> Vec<ServerError> {
@@ -94,9 +95,7 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
         return Ok(());
     }
     check_no_wal_is_needed(config)?;
-    if let Some(snapshot) = &config.bootstrap.initial_contents.snapshot {
-        warn_of_unusable_snapshot(&snapshot.path);
-    }
+    check_initial_snapshot(config)?;
     tracing::warn!(
         "wal-dir" = %config.directories.wal.display(),
         "found no WAL; this member would bootstrap or join a cluster"
@@ -126,12 +125,23 @@ fn check_no_wal_is_needed(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// An unusable `--initial-snapshot` is only a warning, because only the member that bootstraps the cluster reads it.
-fn warn_of_unusable_snapshot(path: &Path) {
-    let problem = match backup_hash::check(path, |_| drop::<u64>) {
-        Ok(true) => return,
-        Ok(false) => format!("{} does not end with a hash", path.display()),
-        Err(error) => error.to_string(),
+/// Only the member that bootstraps the cluster reads the file, so the others need none. But if they have a wrong one,
+/// that member probably has it too.
+fn check_initial_snapshot(config: &Config) -> Result<(), ServerError> {
+    let bootstrap = &config.bootstrap;
+    let Some(initial) = &bootstrap.initial_contents.snapshot else {
+        return Ok(());
     };
-    tracing::warn!("--initial-snapshot: {problem}; this member could not found the cluster");
+    if !is_listed_first(config) && matches!(initial.path.try_exists(), Ok(false)) {
+        let path = initial.path.display();
+        tracing::warn!(%path, "--initial-snapshot is missing; the member that bootstraps the cluster needs it");
+        return Ok(());
+    }
+    let members = initial_members(&bootstrap.initial_cluster.members, &bootstrap.cluster_token);
+    snapshot::rehearse(initial, &members, unix_time()).map_err(|error| ServerError::Bootstrap(error.into()))
+}
+
+/// With `--initial-cluster-state=auto`, that member bootstraps the cluster (safety rule 60).
+fn is_listed_first(config: &Config) -> bool {
+    config.bootstrap.initial_cluster.members.keys().next() == Some(&config.member.name)
 }

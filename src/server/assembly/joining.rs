@@ -3,15 +3,13 @@
 
 use super::requests;
 use super::shared::Assembly;
+use super::snapshot::{self, InitialSnapshotError};
 use crate::{ServerError, bootstrap};
-use ringd_config::assembly::RestoredRevision;
-use ringd_conversion::backup_hash;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::assembly::plan::JoiningStep;
 use ringd_log_core::assembly::presence::{JoiningMember, Presence};
 use ringd_log_core::boot::{BootOptions, backup};
 use ringd_log_core::consensus::replica::Identity;
-use ringd_log_core::revision_for_bump;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_state_machine::state::members::Member;
 use std::time::Duration;
@@ -23,13 +21,7 @@ const JOIN_REFUSED_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum CreateClusterError {
     #[error("--initial-snapshot: {0}")]
-    UnreadableSnapshot(backup_hash::BackupError),
-    #[error(
-        "--initial-snapshot: {} does not end with a hash; it is truncated, or not from `ringctl snapshot save` or \
-         `ringctl backup restore`",
-        .0.display()
-    )]
-    SnapshotWithoutHash(std::path::PathBuf),
+    Snapshot(#[from] InitialSnapshotError),
     #[error(transparent)]
     DiskSetup(#[from] std::io::Error),
     #[error(transparent)]
@@ -116,18 +108,11 @@ fn create_cluster(
     voters: Vec<Member>,
     id: u64,
 ) -> Result<Identity, CreateClusterError> {
-    let mut snapshot = assembly.config.bootstrap.initial_contents.snapshot.clone();
-    if let Some(snapshot) = &mut snapshot {
-        if let RestoredRevision::BumpedBy(amount @ 1..) = snapshot.revision {
-            snapshot.revision = revision_for_bump(amount, boot.options.started_at);
-        }
-        let path = snapshot.path.display();
-        tracing::info!(%path, "restoring the initial snapshot");
-        let has_hash = backup_hash::check(&snapshot.path, |_| drop::<u64>);
-        if !has_hash.map_err(CreateClusterError::UnreadableSnapshot)? {
-            return Err(CreateClusterError::SnapshotWithoutHash(snapshot.path.clone()));
-        }
-    }
+    let snapshot = assembly.config.bootstrap.initial_contents.snapshot.as_ref();
+    let snapshot = snapshot
+        .inspect(|snapshot| tracing::info!(path = %snapshot.path.display(), "restoring the initial snapshot"))
+        .map(|snapshot| snapshot::verify(snapshot, boot.options.started_at))
+        .transpose()?;
     let mut disk = OsFileSystem.concurrent_disk()?;
     Ok(backup::bootstrap(&mut disk, boot, voters, id, snapshot.as_ref())?)
 }

@@ -5,6 +5,7 @@
 //!   cores start, while the startup listener sends the `responses`.
 //! * `member` is the thread that continues with the same known peers once the log core runs.
 //! * `requests` sends the probes of both, and the request to join. `shared` has their common state.
+//! * `snapshot` verifies the file of `--initial-snapshot`.
 //!
 //! A member that leaves its cluster becomes a joining member again only in a new process.
 
@@ -13,6 +14,7 @@ mod member;
 mod requests;
 mod responses;
 mod shared;
+pub(super) mod snapshot;
 
 use super::bootstrap::MemberBootstrapPlan;
 use super::first_start::Calls;

@@ -3,6 +3,7 @@
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, date_time_ymd};
 use std::fs;
+use std::process::Command;
 use support::certificates::{CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args};
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
@@ -125,13 +126,52 @@ fn database_without_its_wal_is_refused() {
 }
 
 #[test]
-fn truncated_or_missing_initial_snapshot_causes_a_warning() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    let flag = format!("--initial-snapshot={}", file.path().display());
-    let server = Server::prepare(Program::Ringd, &["--initial-cluster-state=auto", &flag]);
-    check(&server, &[]).expect(0, &["could not found the cluster"]);
-    drop(file);
-    check(&server, &[]).expect(0, &["No such file", "could not found the cluster"]);
+fn initial_snapshot_that_startup_refuses_fails_the_check_with_the_same_cause() {
+    let source = Server::start(Program::Ringd, &[]);
+    source.put("key", "value");
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("snapshot");
+    let mut save = Command::new(support::cli::ringctl_path());
+    save.args(["--endpoints", &source.address(), "snapshot", "save"])
+        .arg(&path);
+    ProcessOutput::of(save).expect(0, &[]);
+    let intact = fs::read(&path).expect("a snapshot");
+    let output_of = |program: &str, arguments: &[&str]| {
+        let output = Command::new(program).args(arguments).arg(&path).output();
+        output.expect("the program runs").stdout
+    };
+    let mut altered = intact.clone();
+    altered[intact.len() / 2] ^= 1;
+    let flag = format!("--initial-snapshot={}", path.display());
+    let mut server = Server::prepare(Program::Ringd, &["--initial-cluster-state=auto", &flag]);
+    server.set_initial_cluster("z", format!("z={}", server.peer_url()), false);
+    check(&server, &[]).expect(0, &["is valid"]);
+    let expect_refused = |flags: &[&str], cause: &str| {
+        check(&server, flags).expect(1, &[cause]);
+        let mut startup = server.command(Program::Ringd);
+        startup.args(flags);
+        ProcessOutput::of(startup).expect(1, &[cause]);
+    };
+    expect_refused(
+        &[&format!("--initial-snapshot-bump-revision={}", i64::MAX)],
+        "too large",
+    );
+    for (contents, cause) in [
+        (output_of("gzip", &["-c"]), "is compressed with gzip"),
+        (output_of("tar", &["-cf", "-"]), "is a tar archive"),
+        (output_of("base64", &[]), "does not begin like a snapshot"),
+        (fs::read(source.page_file()).expect("a page file"), "is a page file"),
+        (intact[..intact.len() - 1].to_vec(), "does not end with a hash"),
+        (altered, "expected sha256"),
+        (Vec::new(), "is empty"),
+    ] {
+        fs::write(&path, contents).expect("a file");
+        expect_refused(&[], cause);
+    }
+    fs::remove_file(&path).expect("a file");
+    expect_refused(&[], "No such file");
+    let listed = format!("--initial-cluster=a={},z={}", source.peer_url(), server.peer_url());
+    check(&server, &[&listed]).expect(0, &["--initial-snapshot is missing", "is valid"]);
 }
 
 #[test]

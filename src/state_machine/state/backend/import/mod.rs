@@ -18,6 +18,7 @@ use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX
 use crate::mvcc::marker::is_marker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::state::SKIP_SECRETS;
 use crate::state::members::{Member, RecordedSupport, parse_version};
 use crate::state::prefix_quotas::{decode_growth, decode_quotas};
 use crate::state::standby::{StandbyTracker, decode_standby};
@@ -28,9 +29,10 @@ use prost::Message;
 use ringd_config::assembly::RestoredRevision;
 use ringd_disk::crc::{crc32c, crc32c_append};
 use ringd_disk::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_disk::memory::MemoryDisk;
 use ringd_proto::ringdpb::{Fence, StandbyState};
 use ringd_storage::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
-use ringd_storage::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
+use ringd_storage::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, OPERATIONS, VALUE_MAX_BYTES};
 use ringd_storage::pages::{
     CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
     StateMachineMetadata, TreeId, TreeUpdates,
@@ -189,9 +191,43 @@ impl EtcdDbImporter {
         pages: &Path,
         options: Options,
     ) -> Result<EtcdDbImporter, EtcdDbImportError> {
+        EtcdDbImporter::with_builder(disk, database, |disk| {
+            PageFileBuilder::new(disk, database, pages, options)
+        })
+    }
+
+    /// Fails if the contents of `database` would fail its restore into a new cluster of `members`. It writes nothing to
+    /// `disk`, and keeps no key-value pair.
+    pub fn rehearse_restore(
+        disk: &mut dyn Disk,
+        database: &Path,
+        members: &[Member],
+        revision: RestoredRevision,
+    ) -> Result<(), EtcdDbImportError> {
+        let scratch = &mut MemoryDisk::new();
+        let options = Options::new(0..OPERATIONS as u64, SKIP_SECRETS);
+        let builder = PageFileBuilder::new(scratch, database, Path::new("/db"), options);
+        let mut import = EtcdDbImporter::with_builder(disk, database, |_| builder)?;
+        let validated = import.bootstrap_cluster(members, revision).and_then(|()| {
+            while import.read(disk)? {
+                import.builder.batch = EtcdDbImportBatch::default();
+            }
+            import.builder.finish(scratch).map(drop)
+        });
+        let file = import.source.file();
+        disk.call(Operation::Close { file })?;
+        validated
+    }
+
+    /// Calls `create` only if `database` is etcd's.
+    fn with_builder(
+        disk: &mut dyn Disk,
+        database: &Path,
+        create: impl FnOnce(&mut dyn Disk) -> Result<PageFileBuilder, EtcdDbImportError>,
+    ) -> Result<EtcdDbImporter, EtcdDbImportError> {
         let (file, length) = disk.open(database, OpenMode::ReadOnly)?;
         let mut source = DiskFile::new(file, length);
-        match EtcdDbImporter::open(disk, &mut source, database, pages, options) {
+        match EtcdDbImporter::open(disk, &mut source, database, create) {
             Ok((file, builder, buckets)) => Ok(EtcdDbImporter {
                 file,
                 source,
@@ -211,8 +247,7 @@ impl EtcdDbImporter {
         disk: &mut dyn Disk,
         source: &mut DiskFile,
         database: &Path,
-        pages: &Path,
-        options: Options,
+        create: impl FnOnce(&mut dyn Disk) -> Result<PageFileBuilder, EtcdDbImportError>,
     ) -> Result<(bbolt::File, PageFileBuilder, Vec<(Vec<u8>, Bucket)>), EtcdDbImportError> {
         let name = database.display().to_string();
         let file = bbolt::File::open(&mut source.on(disk), &name)?;
@@ -235,7 +270,7 @@ impl EtcdDbImporter {
             .collect();
         // Read the `meta` bucket first, because it can reject the file early, and the large `key` bucket last.
         buckets.sort_by_key(|(name, _)| (name == names::KEY, name != names::META));
-        Ok((file, PageFileBuilder::new(disk, database, pages, options)?, buckets))
+        Ok((file, create(disk)?, buckets))
     }
 
     /// See [`PageFileBuilder::bootstrap_cluster`].
