@@ -149,7 +149,7 @@ impl Cluster {
         for member in self.members.iter_mut().filter(|member| member.is_started()) {
             member.wait_until_healthy().expect("a healthy member");
             wait::until("the cluster version is decided", || {
-                (member.http_body("/version")).is_ok_and(|version| !version.contains(r#""etcdcluster":"not_decided""#))
+                (member.http_body("/version")).is_ok_and(|version| version.contains(r#""etcdcluster":"3."#))
             });
         }
         self.wait_for_features();

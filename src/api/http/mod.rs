@@ -76,6 +76,7 @@ impl StatusEndpoint {
     fn while_waiting(&self, reason: &str) -> Response {
         match self {
             StatusEndpoint::Metrics => Response::new(200, METRICS, WAITING_METRICS.to_string()),
+            StatusEndpoint::Version => not_serving(),
             StatusEndpoint::Health { serializable, .. } => {
                 health::response((!serializable).then(|| reason.to_string()))
             }
@@ -161,7 +162,7 @@ pub(super) fn streams_body(request: &http1::Request) -> bool {
 
 /// The status and the body with which a member that belongs to no cluster responds to a probe.
 pub fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
-    let response = match route(ListenerRole::Metrics, false, request) {
+    let response = match route(ListenerRole::Client, false, request) {
         Route::Endpoint(endpoint) => endpoint.while_waiting(reason),
         Route::Call(_) | Route::RestartCheck | Route::Options | Route::Response(_) => Response::error(503, reason),
     };
@@ -196,7 +197,10 @@ pub(super) fn handle(
     };
     let endpoint = match route(role, env.settings.http.has_gateway, request) {
         Route::Response(response) => return respond(net, exchange, &allowed_origin, &response),
-        Route::Options => return respond(net, exchange, &allowed_origin, &Response::empty(check_status(env))),
+        Route::Options | Route::Endpoint(StatusEndpoint::Version) if !is_serving(env) => {
+            return respond(net, exchange, &allowed_origin, &not_serving());
+        }
+        Route::Options => return respond(net, exchange, &allowed_origin, &Response::empty(200)),
         Route::Call(path) => return gateway::handle(env, net, (exchange, allowed_origin), request, &path, body),
         Route::RestartCheck => return debug_restart::handle(env, peers, net, exchange, allowed_origin),
         Route::Endpoint(endpoint) => endpoint,
@@ -236,11 +240,16 @@ pub(super) fn handle(
     }
 }
 
-/// The status of `/version` and `OPTIONS`, by which balancers check a member. etcd responds to neither while it is
-/// starting or down, so they fail whenever gRPC clients are kept away.
-fn check_status(env: &CoreEnv) -> u16 {
-    let is_serving = env.raft_status().states().allows(Operation::Connect);
-    if is_serving { 200 } else { 503 }
+/// Whether gRPC clients are let in. Otherwise the member is like an etcd that is starting or down, whose client URLs
+/// respond to nothing.
+fn is_serving(env: &CoreEnv) -> bool {
+    env.raft_status().states().allows(Operation::Connect)
+}
+
+/// The failure of `/version` and `OPTIONS`, by which balancers check a member. HAProxy's `expect string etcd` ignores
+/// the status, so the body has no version, and no reason either: errors and members' names often contain that word.
+fn not_serving() -> Response {
+    Response::error(503, "this member does not serve clients; /readyz has the reason")
 }
 
 /// Handles a peer's request if its endpoint has a handler of its own. Returns whether it did.
@@ -341,10 +350,8 @@ impl HttpRequestAwaitingStatus {
                 env.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)
             }
-            (StatusEndpoint::Version, Ok(status)) => Response {
-                status: check_status(env),
-                ..version(&env.settings.member, status, self.role)
-            },
+            (StatusEndpoint::Version, Ok(status)) => version(&env.settings.member, status, self.role),
+            (StatusEndpoint::Version, Err(_)) => not_serving(),
             (StatusEndpoint::PeerVersion(query), Ok(status)) => query.respond(
                 version(&env.settings.member, status, self.role),
                 &status.membership.own,
@@ -353,7 +360,7 @@ impl HttpRequestAwaitingStatus {
             (StatusEndpoint::Variables, status) => debug_vars::render(status.ok()),
             (StatusEndpoint::Members, Ok(status)) => endpoints::members(cluster_id, &status.members),
             (StatusEndpoint::Downgrade, status) => endpoints::downgrade(cluster_id, status),
-            (StatusEndpoint::Version | StatusEndpoint::PeerVersion(_) | StatusEndpoint::Members, Err(error)) => {
+            (StatusEndpoint::PeerVersion(_) | StatusEndpoint::Members, Err(error)) => {
                 Response::error(503, &error.message)
             }
             (StatusEndpoint::Health { excluded, serializable }, status) => {
@@ -373,7 +380,7 @@ impl HttpRequestAwaitingStatus {
             }
             (StatusEndpoint::Checks { kind, checks, verbose }, status) => {
                 let status = status.map_err(|error| error.message.as_ref());
-                check(env, kind, &checks, verbose, status, read_index_error)
+                check(env, self.role, kind, &checks, verbose, status, read_index_error)
             }
         };
         if self.is_startup_probe {
@@ -389,6 +396,7 @@ impl HttpRequestAwaitingStatus {
 
 fn check(
     env: &CoreEnv,
+    role: ListenerRole,
     kind: ProbeKind,
     checks: &[HealthCheck],
     verbose: bool,
@@ -402,11 +410,15 @@ fn check(
         }
         _ => (*check, check.run(own, status)),
     });
-    let results: Vec<_> = results.collect();
+    let mut results: Vec<_> = results.collect();
     for (check, result) in results.iter().filter(|(check, _)| kind.checks().contains(check)) {
         let metrics = &env.metrics;
         metrics.count_check(health::check_number(kind, *check), result.is_ok());
         metrics.ranges.add(if check.reads() { HEALTH_RANGES } else { 0 });
+    }
+    // A balancer may look only for "ok", which the line of a passed check has. etcd would not respond here at all.
+    if role == ListenerRole::Client && !is_serving(env) && results.iter().any(|(_, result)| result.is_err()) {
+        results.retain(|(_, result)| result.is_err());
     }
     let shortage = status.ok().and_then(|status| status.shortage.as_deref());
     health::checks_response(kind, &results, shortage, verbose)

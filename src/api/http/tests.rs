@@ -106,6 +106,12 @@ fn paths_are_routed_like_etcd() {
 }
 
 #[test]
+fn version_of_a_waiting_member_has_no_word_that_a_balancer_expects() {
+    let (status, body) = waiting_response(&request("GET", "/version"), "waiting for etcd-1");
+    assert!(status == 503 && !body.contains("etcd"), "{body}");
+}
+
+#[test]
 fn unsupported_methods_are_rejected() {
     for method in ["POST", "HEAD", "PUT"] {
         let response = response_to(ListenerRole::Client, method, "/readyz");

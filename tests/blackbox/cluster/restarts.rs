@@ -60,7 +60,8 @@ fn member_that_joins_a_new_cluster_waits_for_its_version() {
     cluster.join(2, "three", &[0, 1]);
     cluster.members[2].spawn().expect("a process");
     wait::until("the member waits, unless the leader's request has timed out", || {
-        let is_decided = (cluster.members[0].http_body("/version")).is_ok_and(|body| !body.contains("not_decided"));
+        let is_decided =
+            (cluster.members[0].http_body("/version")).is_ok_and(|body| body.contains(r#""etcdcluster":"3."#));
         let member = &mut cluster.members[2];
         assert!(member.is_running(), "{}", member.log());
         is_decided || member.log().contains("waiting for the cluster to decide its version")

@@ -108,7 +108,7 @@ fn rule_69_backup_and_replicator_behind_the_gateway_leave_a_member_that_is_out_o
     });
 }
 
-/// `check` is the argument of `option httpchk`. The last member is preferred.
+/// `check` is the argument of `option httpchk`, and any further lines. The last member is preferred.
 fn start_haproxy(cluster: &Cluster, check: &str) -> (Server, KillOnDrop) {
     let front = Server::prepare(Program::Ringd, &[]);
     let [healthy, sick] = [0, SICK].map(|member| cluster.members[member].address());
@@ -128,7 +128,13 @@ fn start_haproxy(cluster: &Cluster, check: &str) -> (Server, KillOnDrop) {
 #[test]
 fn rule_69_haproxy_with_stock_checks_avoids_a_member_that_is_out_of_service_or_has_no_peers() {
     let (mut cluster, links) = start(&[]);
-    let proxies = ["GET /version", ""].map(|check| start_haproxy(&cluster, check));
+    let checks = [
+        "GET /version",
+        "",
+        "GET /version\n http-check expect string etcd",
+        "GET /readyz\n http-check expect string ok",
+    ];
+    let proxies = checks.map(|check| start_haproxy(&cluster, check));
     let await_route_to = |cluster: &Cluster, member: usize| {
         let own = format!("server_id=\"{:x}\"", block_on(cluster.id(member)));
         for (front, _) in &proxies {
