@@ -54,6 +54,8 @@ pub struct BootstrapConfig {
     pub force_new_cluster: bool,
     /// `--import-etcd-data`.
     pub import_etcd_data: bool,
+    /// A flag that selects a new cluster's data or members, and is empty on the command line.
+    empty_flag: Option<&'static str>,
 }
 
 impl BootstrapConfig {
@@ -64,6 +66,7 @@ impl BootstrapConfig {
     ) -> Result<BootstrapConfig, ConfigError> {
         let listed = InitialCluster::parse(raw.get("initial-cluster"), false);
         Ok(BootstrapConfig {
+            empty_flag: empty_flag(raw, discovery.is_some()),
             initial_cluster,
             listed_peer_urls: listed.unwrap_or_default().members,
             initial_contents: InitialContents::from_raw(raw)?,
@@ -73,6 +76,30 @@ impl BootstrapConfig {
             import_etcd_data: boolean(raw, "import-etcd-data")?,
         })
     }
+
+    /// Fails if a new cluster would begin with other data or members than a script meant, because a variable was unset.
+    /// A member that restarts or joins gets both from elsewhere, and need not call this.
+    pub fn refuse_empty_flag(&self) -> Result<(), ConfigError> {
+        self.empty_flag.map_or(Ok(()), |flag| {
+            Err(ConfigError::new(format!(
+                "--{flag} is empty, so no cluster is bootstrapped; give it a value, or leave the flag out"
+            )))
+        })
+    }
+}
+
+/// etcd's sample config file has keys without values, so only the command line counts.
+fn empty_flag(raw: &RawConfig, has_discovery: bool) -> Option<&'static str> {
+    let flags = [
+        ("data-dir", true),
+        ("config-file", !raw.is_set("data-dir")),
+        ("initial-cluster", !has_discovery),
+        ("initial-snapshot", true),
+        ("initial-root-password-file", true),
+    ];
+    let is_empty = |flag| !raw.is_from_file && raw.is_set(flag) && raw.os_str(flag).is_empty();
+    let (flag, _) = flags.into_iter().find(|(flag, selects)| *selects && is_empty(*flag))?;
+    Some(flag)
 }
 
 /// Elections, and the checks of membership changes.

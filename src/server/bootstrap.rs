@@ -21,6 +21,9 @@ use std::str::ParseBoolError;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+/// Why a member cannot join, whatever the state of the cluster.
+pub(super) const NO_OTHER_MEMBER: &str = "--initial-cluster lists no other member";
+
 /// How a member starts. The default is a restart from the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberBootstrapPlan {
@@ -58,6 +61,9 @@ impl MemberBootstrapPlan {
     pub(super) fn determine(config: &Config, client: &StartupClient) -> Result<MemberBootstrapPlan, ServerError> {
         if has_log(&config.directories.wal) {
             return Ok(MemberBootstrapPlan::default());
+        }
+        if !config.bootstrap.initial_cluster.exists {
+            config.bootstrap.refuse_empty_flag()?;
         }
         let found = match &config.bootstrap.discovery {
             None => config.clone(),
@@ -172,7 +178,7 @@ pub(super) fn join(config: &Config, client: &StartupClient) -> Result<MemberBoot
             }
         }
         let problem = if problems.is_empty() {
-            "--initial-cluster lists no other member".to_string()
+            NO_OTHER_MEMBER.to_string()
         } else {
             format!("cannot fetch cluster info from peer urls: {}", problems.join("; "))
         };

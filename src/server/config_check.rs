@@ -1,6 +1,7 @@
 //! `--check-config`: the checks of a startup that take no port and write no file, so that they can run beside a member.
 
 use super::assembly::snapshot;
+use super::bootstrap::NO_OTHER_MEMBER;
 use super::repairs::unix_time;
 use super::resources::{check_listen_addresses, warn_of_foreign_addresses};
 use super::security::TlsContexts;
@@ -10,6 +11,7 @@ use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::log::LogOutput;
 use ringd_conversion::SnapAndWalDirs;
+use ringd_log_core::boot::BootError;
 use ringd_log_core::budget::MemoryBudget;
 use ringd_reactor::disk::OsFileSystem;
 use ringd_reactor::lookup::retry_unresolved;
@@ -31,6 +33,7 @@ pub fn problems(config: &Config) -> Vec<ServerError> {
         check_paths(config),
         preflight::check_directories(config)
             .map_err(ServerError::from)
+            .and_then(|()| check_import_is_allowed(config))
             .and_then(|()| check_bootstrap(config)),
     ];
     results.into_iter().filter_map(Result::err).collect()
@@ -89,6 +92,15 @@ fn check_paths(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
+fn check_import_is_allowed(config: &Config) -> Result<(), ServerError> {
+    let directories = SnapAndWalDirs::new(OsFileSystem, &config.directories.data, &config.directories.wal);
+    if !config.bootstrap.import_etcd_data && directories.needs_import().unwrap_or(false) {
+        let path = directories.database();
+        return Err(BootError::EtcdData { path }.into());
+    }
+    Ok(())
+}
+
 /// Checks what only a member without a WAL uses.
 fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
     if has_log(&config.directories.wal) {
@@ -101,12 +113,24 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
         "found no WAL; this member would bootstrap or join a cluster"
     );
     let cluster = &config.bootstrap.initial_cluster;
+    let may_bootstrap = if config.membership.assembles {
+        is_listed_first(config)
+    } else {
+        !cluster.exists
+    };
+    if may_bootstrap {
+        config.bootstrap.refuse_empty_flag()?;
+    }
     match &config.bootstrap.discovery {
         Some(Discovery::DiscoveryService(registry)) => drop(TlsContext::open(&registry.tls)?),
         None if !cluster.exists && !config.membership.assembles => {
             retry_unresolved(|resolve| {
                 cluster.check_addresses(&config.member.name, &config.member.advertise_peer_urls, resolve)
             })?;
+        }
+        None if cluster.members.len() == 1 && !config.membership.assembles => {
+            let problem = NO_OTHER_MEMBER.to_string();
+            return Err(ServerError::Join { problem });
         }
         _ => {}
     }

@@ -48,6 +48,7 @@ pub(super) fn run(assembly: &Assembly, boot: &BootOptions, has_old_data: bool) -
                     voters.first().is_some_and(|first| first.id == own.id),
                     "rules 60 and 61: only the first listed member bootstraps, under the ID on its volume"
                 );
+                assembly.config.bootstrap.refuse_empty_flag()?;
                 begin_start(assembly)?;
                 let bootstrapped = create_cluster(assembly, boot, voters, own.id);
                 // Opening the volume sets the incomplete directory aside, which clears the way for a restore by hand.

@@ -3,6 +3,7 @@
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, date_time_ymd};
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use support::certificates::{CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args};
 use support::exited::ProcessOutput;
@@ -172,6 +173,55 @@ fn initial_snapshot_that_startup_refuses_fails_the_check_with_the_same_cause() {
     expect_refused(&[], "No such file");
     let listed = format!("--initial-cluster=a={},z={}", source.peer_url(), server.peer_url());
     check(&server, &[&listed]).expect(0, &["--initial-snapshot is missing", "is valid"]);
+}
+
+/// Expects the same exit code and cause from the check and from a startup, both run in `directory`.
+fn expect_both_refuse(server: &Server, directory: &Path, flags: &[&str], code: i32, cause: &str) {
+    for action in [&["--check-config"][..], &[]] {
+        let mut command = server.command(Program::Ringd);
+        command.current_dir(directory).args(action).args(flags);
+        ProcessOutput::of(command).expect(code, &[cause]);
+    }
+}
+
+#[test]
+fn empty_flag_bootstraps_no_cluster_and_stops_no_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut server = Server::prepare(Program::Ringd, &[]);
+    server.set_initial_cluster("one", format!("one={}", server.peer_url()), false);
+    let empty = [
+        "--initial-cluster=",
+        "--initial-snapshot=",
+        "--initial-root-password-file=",
+    ];
+    for state in ["--initial-cluster-state=new", "--initial-cluster-state=auto"] {
+        for flag in empty.into_iter().chain(["--data-dir="]) {
+            let cause = flag.replace('=', " is empty");
+            expect_both_refuse(&server, directory.path(), &[state, flag], 2, &cause);
+        }
+    }
+    server.restart();
+    server.stop();
+    server.set_overrides(&empty.map(String::from));
+    check(&server, &[]).expect(0, &["is valid"]);
+    server.restart();
+}
+
+#[test]
+fn join_without_peers_and_etcds_data_without_an_import_are_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut server = Server::prepare(Program::Reference, &[]);
+    let flags = ["--initial-cluster-state=existing"];
+    expect_both_refuse(&server, directory.path(), &flags, 1, "lists no other member");
+    server.restart();
+    server.stop();
+    expect_both_refuse(
+        &server,
+        directory.path(),
+        &["--import-etcd-data=false"],
+        1,
+        "did not import it",
+    );
 }
 
 #[test]
