@@ -21,17 +21,17 @@ pub(super) const QUOTA_LIST: Method = Method::read("/ringdpb.Admin/QuotaList");
 pub(crate) enum Quota {
     /// Limits the live bytes or keys under a prefix
     ///
-    /// A * stands for one path segment, and gives each match a quota of its own; quote it for the shell. Setting a
-    /// quota again replaces both of its limits, unless --keep is given.
+    /// A * stands for one path segment, and gives each match a quota of its own; quote it for the shell. A limit
+    /// that is omitted stays as it is, and the value none removes it.
     #[command(override_usage = "<prefix>")]
     Set {
-        /// Maximum size of the keys and values, such as 500MiB; M, Mi and MiB are powers of 1024, MB is one of 1000
+        /// Maximum size of the keys and values, such as 500MiB, or none; M, Mi and MiB are powers of 1024, MB is one of 1000
         #[arg(long)]
         bytes: Option<String>,
-        /// Maximum number of keys
+        /// Maximum number of keys, or none
         #[arg(long)]
         keys: Option<String>,
-        /// Keep the limit that is omitted, instead of removing it
+        /// Has no effect: a limit that is omitted is always kept
         #[arg(long)]
         keep: bool,
     },
@@ -53,7 +53,7 @@ impl Quota {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
         let is_json = invocation.is_json()?;
         let (text, json) = match self {
-            Quota::Set { bytes, keys, keep } => set(invocation, bytes.as_deref(), keys.as_deref(), *keep).await?,
+            Quota::Set { bytes, keys, .. } => set(invocation, bytes.as_deref(), keys.as_deref()).await?,
             Quota::List { limit } => list(invocation, *limit).await?,
             Quota::Delete => {
                 let request = QuotaDeleteRequest {
@@ -83,65 +83,65 @@ fn prefix_operand(invocation: &Invocation, command: &str) -> Result<Bytes> {
     Ok(pattern.text().clone())
 }
 
-/// The value of a limit's flag; 0, which is no limit, if the flag is absent.
-fn limit(
-    flag: &str,
-    text: Option<&str>,
-    parse: fn(&str) -> std::result::Result<u64, input::ValueError>,
-) -> Result<u64> {
-    match text.map(parse) {
-        None => Ok(0),
-        Some(Ok(0)) => Err(Failure::bad_arguments(format!(
-            "--{flag} must be at least 1; omit it for no limit"
+/// The value of a limit's flag, in which `none` is 0, as on the wire.
+fn limit(flag: &str, text: &str, parse: fn(&str) -> std::result::Result<u64, input::ValueError>) -> Result<u64> {
+    if text.trim().eq_ignore_ascii_case("none") {
+        return Ok(0);
+    }
+    match parse(text) {
+        Ok(0) => Err(Failure::bad_arguments(format!(
+            "--{flag} must be at least 1, or none for no limit"
         ))),
-        Some(parsed) => parsed.map_err(|error| Failure::bad_arguments(format!("--{flag}: {error}"))),
+        parsed => parsed.map_err(|error| Failure::bad_arguments(format!("--{flag}: {error}"))),
     }
 }
 
-/// The quota that a new one on `prefix` replaces: its own, or else one with a `*` that matches it.
-async fn replaced_quota(client: &Client, prefix: &Bytes) -> Result<pb::Quota> {
+/// Whether `prefix` is one of the matches of `pattern`, with or without keys.
+fn is_match(pattern: &[u8], prefix: &[u8]) -> bool {
+    let [wanted, given] = [pattern, prefix].map(|text| Vec::from_iter(text.split(|byte| *byte == b'/')));
+    let fits = |(wanted, given): (&&[u8], &&[u8])| *wanted == b"*" || wanted == given;
+    !prefix.contains(&b'*') && wanted.len() == given.len() && wanted.iter().zip(&given).all(fits)
+}
+
+/// The quotas that a new one on `prefix` replaces: its own, or else those with a `*` that match it.
+async fn replaced_quotas(client: &Client, prefix: &Bytes) -> Result<Vec<pb::Quota>> {
     let request = QuotaListRequest {
         prefix: prefix.clone(),
-        limit: 0,
+        limit: 1,
         linearizable: true,
     };
     let response: QuotaListResponse = client.unary(QUOTA_LIST, &request).await.map_err(failure)?;
-    let is_own = |status: &&QuotaStatus| status.quota.as_ref().is_some_and(|quota| quota.prefix == prefix);
-    let is_match = |status: &&QuotaStatus| status.fullest.iter().any(|usage| usage.prefix == prefix);
-    let found = response
-        .quotas
-        .iter()
-        .find(is_own)
-        .or(response.quotas.iter().find(is_match));
-    Ok(found.and_then(|status| status.quota.clone()).unwrap_or_default())
+    let quotas = response.quotas.into_iter().filter_map(|status| status.quota);
+    let (own, mut others): (Vec<_>, Vec<_>) = quotas.partition(|quota| quota.prefix == prefix);
+    others.retain(|quota| is_match(&quota.prefix, prefix));
+    Ok(if own.is_empty() { others } else { own })
 }
 
-async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>, keeps: bool) -> Result<(String, Value)> {
-    let mut quota = pb::Quota {
-        prefix: prefix_operand(invocation, "set")?,
-        max_bytes: limit("bytes", bytes, input::size)?,
-        max_keys: limit("keys", keys, input::count)?,
-    };
+async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
+    let prefix = prefix_operand(invocation, "set")?;
+    let bytes = bytes.map(|text| limit("bytes", text, input::size)).transpose()?;
+    let keys = keys.map(|text| limit("keys", text, input::count)).transpose()?;
     if bytes.is_none() && keys.is_none() {
         return Err(Failure::bad_arguments("quota set needs --bytes, --keys or both"));
     }
     let (client, _) = invocation.connect().await?;
-    let mut removed = None;
-    if bytes.is_none() || keys.is_none() {
-        let old = replaced_quota(&client, &quota.prefix).await?;
-        let (flag, omitted, old) = match bytes {
-            None => ("bytes", &mut quota.max_bytes, old.max_bytes),
-            Some(_) => ("keys", &mut quota.max_keys, old.max_keys),
-        };
-        if keeps {
-            *omitted = old;
-        } else if old > 0 {
-            removed = Some(format!(
-                "the limit --{flag}={old} is removed, because it was omitted without --keep"
+    let replaced = if bytes.is_none() || keys.is_none() {
+        replaced_quotas(&client, &prefix).await?
+    } else {
+        Vec::new()
+    };
+    let tightest = |limit: fn(&pb::Quota) -> u64| replaced.iter().map(limit).filter(|max| *max > 0).min();
+    let quota = pb::Quota {
+        prefix,
+        max_bytes: bytes.or(tightest(|quota| quota.max_bytes)).unwrap_or(0),
+        max_keys: keys.or(tightest(|quota| quota.max_keys)).unwrap_or(0),
+    };
+    let limits = match (quota.max_bytes, quota.max_keys) {
+        (0, 0) => {
+            return Err(Failure::bad_arguments(
+                "no limit would remain; use `quota delete` for that",
             ));
         }
-    }
-    let limits = match (quota.max_bytes, quota.max_keys) {
         (bytes, 0) => format!("{}, any number of keys", size(bytes)),
         (0, keys) => format!("any size, {keys} keys"),
         (bytes, keys) => format!("{}, {keys} keys", size(bytes)),
@@ -153,9 +153,6 @@ async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>, k
     let request = QuotaSetRequest { quota: Some(quota) };
     let set = client.unary(Method::write("/ringdpb.Admin/QuotaSet"), &request);
     let _: QuotaSetResponse = set.await.map_err(failure)?;
-    if let Some(removed) = removed {
-        stderr_line!("Warning: {removed}");
-    }
     Ok(output)
 }
 

@@ -23,17 +23,29 @@ fn snapshot_save_chooses_a_running_member_and_the_flag_overrides_the_variable() 
 }
 
 #[test]
-fn omitted_limit_is_kept_or_its_removal_reported() {
+fn omitted_limit_is_kept_and_none_removes_it() {
     let server = Server::subject(&[]);
     support::wait::until("the quota", || {
         online(&server, "quota set /t/*/ --bytes=1KiB --keys=5").code == Some(0)
     });
     put(&server, "/t/ann/1", "");
-    let set = |flags: &str| online(&server, &format!("quota set /t/ann/ {flags}"));
-    assert!(set("--keys=7 --keep").out.contains("1 KiB, 7 keys"));
-    assert!(set("--bytes=2KiB --keep").out.contains("2 KiB, 7 keys"));
-    assert_warns(set("--bytes=3KiB"), "--keys=7 is removed");
-    assert_eq!(assert_succeeds(set("--bytes=4KiB")).error, "");
+    // Only ann has a key.
+    for (line, limits) in [
+        ("/t/ann/ --keys=7", "1 KiB, 7 keys"),
+        ("/t/ann/ --bytes=2KiB --keep", "2 KiB, 7 keys"),
+        ("/t/ann/ --bytes=3KiB", "3 KiB, 7 keys"),
+        ("/t/ann/ --keys=none", "3 KiB, any number of keys"),
+        ("/t/ann/ --bytes=4KiB", "4 KiB, any number of keys"),
+        ("/t/bob/ --keys=8", "1 KiB, 8 keys"),
+        ("/t/bob/x/ --keys=9", "any size, 9 keys"),
+        ("/t/*/ --bytes=None", "any size, 5 keys"),
+    ] {
+        let set = assert_succeeds(online(&server, &format!("quota set {line}")));
+        assert!(set.out.contains(limits) && set.error.is_empty(), "{line}: {set:?}");
+    }
+    assert_fails(online(&server, "quota set /t/ann/ --bytes=none"), &["quota delete"]);
+    let listed = control(&server, "quota list /t/bob/ -w json");
+    assert!(listed.contains(r#""max_bytes":1024,"max_keys":8"#), "{listed}");
 }
 
 #[test]
