@@ -276,7 +276,7 @@ fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
 fn run(program: Program, tree: &clap::Command, line: &CommandLine) -> Result<(), Box<dyn Error>> {
     let LockTimeout(timeout) = line.timeout;
     match &line.command {
-        Command::Snapshot(Snapshot::Status(arguments)) => status::run(arguments, line.write_out, timeout),
+        Command::Snapshot(Snapshot::Status(arguments)) => status::run(program, arguments, line.write_out, timeout),
         Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(program, arguments, timeout),
         Command::Snapshot(Snapshot::Convert(arguments)) => to_snapshot::run(arguments, timeout),
         Command::Hashkv(arguments) => hashkv::run(arguments, line.write_out, timeout),

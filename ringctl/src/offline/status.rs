@@ -1,8 +1,10 @@
 //! `snapshot status`: prints a summary of a backup.
 
-use super::backup::check_hash;
+use super::backup::{check_hash, require_hash};
 use super::database::Database;
 use super::output::{self, Format, OutputField};
+use super::source::Source;
+use crate::program::Program;
 use crc32c::crc32c_append;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -10,7 +12,7 @@ use ringd_state_machine::state::backend::names;
 use ringd_state_machine::state_table::Operation;
 use std::collections::HashSet;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
 #[derive(clap::Args)]
@@ -18,6 +20,9 @@ pub(crate) struct Arguments {
     /// A backup, or member/snap/db of etcd or ringd
     #[arg(value_name = "FILE")]
     backup: PathBuf,
+    /// Ignore a missing or wrong integrity hash; required for a copy of etcd's member/snap/db
+    #[arg(long)]
+    skip_hash_check: bool,
 }
 
 /// The output of `snapshot status`, as in etcdutl.
@@ -33,9 +38,37 @@ struct Status {
     version: String,
 }
 
-pub(super) fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    check_hash(&arguments.backup)?;
-    let mut database = Database::open_backup(&arguments.backup, Operation::ReadData, timeout)?;
+/// Whether a file is a member's own database, which never has a hash, and is not a backup.
+fn is_in_member(source: &Source) -> bool {
+    let has_place = |path: &Path| absolute(path).is_ok_and(|path| path.ends_with("member/snap/db"));
+    matches!(source, Source::Member { .. }) || has_place(source.path())
+}
+
+/// Under the name `ringctl`, a backup gets the checks with which a restore opens it.
+fn open(program: Program, arguments: &Arguments, timeout: Duration) -> Result<Database, Box<dyn Error>> {
+    let source = Source::of(&arguments.backup)?;
+    let must_restore = program == Program::Ringctl && !is_in_member(&source);
+    match &source {
+        Source::Bbolt(_) if arguments.skip_hash_check => {}
+        Source::Bbolt(path) if must_restore => require_hash(path)?,
+        Source::Bbolt(path) => _ = check_hash(path)?,
+        Source::PageFile(_) | Source::Member { .. } => {}
+    }
+    let operation = if must_restore {
+        Operation::Restore
+    } else {
+        Operation::ReadData
+    };
+    Ok(Database::open_source(&source, operation, timeout)?.into_backup()?)
+}
+
+pub(super) fn run(
+    program: Program,
+    arguments: &Arguments,
+    format: Format,
+    timeout: Duration,
+) -> Result<(), Box<dyn Error>> {
+    let mut database = open(program, arguments, timeout)?;
     let mut status = Status {
         total_size: database.length(),
         ..Default::default()

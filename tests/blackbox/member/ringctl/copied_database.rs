@@ -31,7 +31,9 @@ fn copy_database(server: &Server) -> PathBuf {
 fn await_revision_in_copy(server: &Server, revision: i64) -> PathBuf {
     wait::until("a copy has the last write", || {
         let copy = copy_database(server);
-        let status = ProcessOutput::of(command(&["snapshot", "status", text(&copy), "-wjson"]));
+        let mut status = command(&["snapshot", "status", text(&copy), "-wjson"]);
+        status.args((server.program() != Program::Ringd).then_some("--skip-hash-check"));
+        let status = ProcessOutput::of(status);
         assert!(!status.output.contains("guard file"), "{}", status.output);
         status
             .output
