@@ -1,13 +1,15 @@
 //! `lock` and `elect`.
 //!
 //! Both hold a key that is attached to a session's lease. They revoke the lease when they exit, so that a waiter that
-//! is interrupted leaves the queue at once.
+//! is interrupted leaves the queue at once. Except under the name `etcdctl`, they fail once the key is lost, and
+//! `lock` stops its command, because the next waiter is running by then.
 
 use crate::online::failure::{Failure, Result, describe};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Printer, RangePrinter};
 use crate::online::terminal::StopSignals;
 use crate::online::{exec, log};
+use crate::program::Program;
 use ringd_client::proto::{RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, LockGuard, Session};
 use std::ffi::{OsStr, OsString};
@@ -39,6 +41,7 @@ struct LockOrElectSession {
     printer: Printer,
     session: Session,
     signals: StopSignals,
+    program: Program,
 }
 
 impl Lock {
@@ -84,6 +87,7 @@ impl LockOrElectSession {
             signals: StopSignals::install()?,
             client,
             printer,
+            program: invocation.program,
         })
     }
 
@@ -95,7 +99,12 @@ impl LockOrElectSession {
     async fn hold_lock(&mut self, name: &Bytes, command: &[Bytes]) -> Result {
         let guard = unless_stopped(&mut self.signals, self.session.lock(name.clone())).await?;
         if let Some((program, arguments)) = command.split_first() {
-            let result = run_locked(&guard, program, arguments).await;
+            let lost = loss(
+                self.program,
+                guard.lost(),
+                "the lock was lost, so the command was sent SIGTERM",
+            );
+            let result = run_locked(&guard, program, arguments, lost).await;
             // If unlocking fails, still return the command's exit code, or a script that retries would run it twice.
             if unless_stopped(&mut StopSignals::install()?, guard.unlock())
                 .await
@@ -111,7 +120,8 @@ impl LockOrElectSession {
             return Err(Failure::error("lock lost on init"));
         }
         RangePrinter::new(self.printer)?.print(&held)?;
-        self.wait_for_signal("session expired").await?;
+        let lost = loss(self.program, guard.lost(), "the lock was lost");
+        self.wait_for_signal("session expired", lost).await?;
         unless_stopped(&mut self.signals, guard.unlock()).await
     }
 
@@ -121,16 +131,28 @@ impl LockOrElectSession {
         let key = RangeRequest::key(Bytes::copy_from_slice(leadership.key()));
         let leader = unless_stopped(&mut self.signals, self.client.call(key)).await?;
         RangePrinter::new(self.printer)?.print(&leader)?;
-        self.wait_for_signal("elect: session expired").await?;
+        let lost = loss(self.program, leadership.lost(), "the leadership was lost");
+        self.wait_for_signal("elect: session expired", lost).await?;
         unless_stopped(&mut self.signals, leadership.resign()).await
     }
 
-    async fn wait_for_signal(&mut self, expiry_message: &str) -> Result {
+    async fn wait_for_signal(&mut self, expiry_message: &str, lost: impl Future<Output = Failure>) -> Result {
         tokio::select! {
+            biased;
             () = self.signals.received() => Ok(()),
             () = self.session.expired() => Err(Failure::error(expiry_message)),
+            failure = lost => Err(failure),
         }
     }
+}
+
+/// Completes after `lost`, but never under the name `etcdctl`.
+async fn loss(program: Program, lost: impl Future<Output = ()>, message: &str) -> Failure {
+    if program == Program::Etcdctl {
+        return std::future::pending().await;
+    }
+    lost.await;
+    Failure::error(message)
 }
 
 async fn unless_stopped<T>(
@@ -144,14 +166,19 @@ async fn unless_stopped<T>(
 }
 
 /// Runs a command to completion. A signal does not release the lock, because the command may still be running.
-async fn run_locked(guard: &LockGuard, program: &[u8], arguments: &[Bytes]) -> Result {
+async fn run_locked(
+    guard: &LockGuard,
+    program: &[u8],
+    arguments: &[Bytes],
+    lost: impl Future<Output = Failure>,
+) -> Result {
     let mut environment: Vec<(&str, OsString)> = vec![
         ("ETCD_LOCK_KEY", OsStr::from_bytes(guard.key()).into()),
         ("ETCD_LOCK_REV", guard.header().revision.to_string().into()),
     ];
     // As with etcdctl, keep inherited `ETCD_LOCK_*` variables: under nested locks, the command sees the outermost.
     environment.retain(|(name, _)| std::env::var_os(name).is_none());
-    exec::run(program, arguments, environment).await
+    exec::run_until(program, arguments, environment, lost).await
 }
 
 async fn observe(invocation: &Invocation, name: &Bytes) -> Result {

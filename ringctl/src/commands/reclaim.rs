@@ -9,7 +9,7 @@ use crate::online::invocation::Invocation;
 use crate::online::permissions::{ROOT_ADVICE, is_denied};
 use crate::online::{go, terminal};
 use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest};
-use ringd_client::{Client, Error, Reason};
+use ringd_client::{Bytes, Client, Error, Reason};
 
 #[derive(clap::Args)]
 pub(crate) struct Reclaim {
@@ -34,25 +34,17 @@ impl Reclaim {
         // The other calls may take long, but a cluster that serves nothing must not hold the command for ever.
         let brief = client.with_timeout(invocation.globals.command_timeout);
         brief.call(RangeRequest::key(&start)).await?;
-        let read = RangeRequest {
-            limit: 1,
-            keys_only: true,
-            ..RangeRequest::range(&start, &end)
-        };
-        let found = client.call(read).await?;
-        let Some(first) = found.kvs.first() else {
-            return Err(Failure::error(format!(
-                "no key begins with {}; `compaction latest` discards only the history",
-                go::quote(prefix)
-            )));
-        };
-        check_permissions(&client, DeleteRangeRequest::range(&start, &end)).await?;
+        let (mut first, count) = survey(&client, prefix).await?;
         if !self.yes {
-            let (count, prefix) = (found.count, go::quote(prefix));
-            let question = format!("Delete {count} keys under {prefix}, and the history of all keys?");
+            let question = format!(
+                "Delete {count} keys under {}, and the history of all keys?",
+                go::quote(prefix)
+            );
             invocation.target(&client).await?.confirm(&question).await?;
+            // The keys or the permissions may have gone while the question was open.
+            (first, _) = survey(&client, prefix).await?;
         }
-        let after_first = [&first.key[..], b"\0"].concat();
+        let after_first = [&first[..], b"\0"].concat();
         let most = client.call(DeleteRangeRequest::range(after_first, &end)).await?;
         let last = client.call(DeleteRangeRequest::range(&start, &end)).await?;
         let revision = last.revision();
@@ -68,6 +60,25 @@ impl Reclaim {
         }
         terminal::write_line(format!("Deleted {count} keys, and compacted revision {revision}"))
     }
+}
+
+/// Returns the first key under `prefix` and the number of keys. Fails if there is none, or a permission is missing.
+async fn survey(client: &Client, prefix: &Bytes) -> Result<(Bytes, i64)> {
+    let (start, end) = prefix_range(prefix);
+    let read = RangeRequest {
+        limit: 1,
+        keys_only: true,
+        ..RangeRequest::range(&start, &end)
+    };
+    let found = client.call(read).await?;
+    let Some(first) = found.kvs.first() else {
+        return Err(Failure::error(format!(
+            "no key begins with {}; `compaction latest` discards only the history",
+            go::quote(prefix)
+        )));
+    };
+    check_permissions(client, DeleteRangeRequest::range(&start, &end)).await?;
+    Ok((first.key.clone(), found.count))
 }
 
 /// Makes the command's calls in forms that have no effect. Which of them need the role `root` depends on the server.

@@ -77,9 +77,11 @@ impl Snapshot {
         connector.tls.load()?;
         let save = async {
             let file = Path::new(OsStr::from_bytes(path));
-            let must_keep = is_ringctl
-                && !is_streamed
-                && output_file::must_keep(file, is_saved_snapshot).map_err(Failure::error)?;
+            let must_keep = || output_file::must_keep(file, is_saved_snapshot).map_err(Failure::error);
+            if is_ringctl && !is_streamed {
+                // This only refuses a wrong name early. The file can change during the download.
+                must_keep()?;
+            }
             if is_ringctl && connector.endpoints.len() > 1 {
                 connector = connector.to(&choose_endpoint(&connector).await?);
             }
@@ -102,7 +104,7 @@ impl Snapshot {
                 return download(&client, endpoint, &mut io::stdout()).await;
             }
             let make_way = |download: &Path| {
-                if must_keep {
+                if is_ringctl && must_keep()? {
                     return output_file::keep(file, "snapshot save").map_err(Failure::error);
                 }
                 if is_ringctl {

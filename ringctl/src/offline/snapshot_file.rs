@@ -63,8 +63,10 @@ pub(super) fn create(
     let created = File::options().write(true).create_new(true).mode(0o600).open(&partial);
     let mut file = created.map_err(failed)?;
     let written = fill(&mut file).and_then(|()| {
-        let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
-        Ok(renamed.map_err(failed)?)
+        file.sync_all().map_err(failed)?;
+        // The name may have been taken while the file was written.
+        check_absent(path)?;
+        Ok(fs::rename(&partial, path).map_err(failed)?)
     });
     if written.is_err() {
         // If this fails too, the next attempt names the leftover.
@@ -72,4 +74,18 @@ pub(super) fn create(
     }
     written?;
     Ok(File::open(absolute(path)?.parent().unwrap_or(Path::new("/")))?.sync_all()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_that_appears_meanwhile_is_not_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("backup");
+        let error = create(&path, |_| Ok(fs::write(&path, "other")?)).unwrap_err();
+        assert!(error.to_string().contains("exists"), "{error}");
+        assert_eq!(fs::read(&path).unwrap(), b"other");
+    }
 }

@@ -3,6 +3,7 @@
 use super::failure::{Failure, Result};
 use super::go;
 use ringd_client::Bytes;
+use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -11,10 +12,32 @@ use std::process::{ExitStatus, Stdio};
 
 /// Runs a command to completion, without standard input. A failure carries the command's exit code.
 pub(crate) async fn run(program: &[u8], arguments: &[Bytes], environment: Vec<(&str, OsString)>) -> Result {
+    run_until(program, arguments, environment, std::future::pending()).await
+}
+
+/// Like [`run`]. If `stop` completes first, the command gets SIGTERM, and `stop`'s failure follows its exit.
+pub(crate) async fn run_until(
+    program: &[u8],
+    arguments: &[Bytes],
+    environment: Vec<(&str, OsString)>,
+    stop: impl Future<Output = Failure>,
+) -> Result {
+    let failed = |error| spawn_failure(program, &error);
     let mut command = tokio::process::Command::new(OsStr::from_bytes(program));
     command.args(arguments.iter().map(|argument| OsStr::from_bytes(argument)));
-    let status = command.envs(environment).stdin(Stdio::null()).status().await;
-    check_status(status.map_err(|error| spawn_failure(program, &error))?)
+    let mut child = command.envs(environment).stdin(Stdio::null()).spawn().map_err(failed)?;
+    let failure = tokio::select! {
+        biased;
+        status = child.wait() => return check_status(status.map_err(failed)?),
+        failure = stop => failure,
+    };
+    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()))
+        && let Err(error) = kill_process(pid, Signal::TERM)
+    {
+        stderr_line!("Warning: failed to stop the command: {error}");
+    }
+    child.wait().await.map_err(failed)?;
+    Err(failure)
 }
 
 fn spawn_failure(program: &[u8], error: &io::Error) -> Failure {
