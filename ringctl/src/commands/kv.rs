@@ -1,6 +1,6 @@
 //! `get`, `put`, `del` and `compaction`.
 
-use super::within;
+use super::{pitfalls, within};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, Printer, RangePrinter};
@@ -108,6 +108,9 @@ pub(crate) struct Del {
     /// Confirm that the second argument is range_end; without this, etcdctl only warns and waits
     #[arg(long)]
     range: bool,
+    /// Delete all keys
+    #[arg(long)]
+    all: bool,
 }
 
 #[derive(clap::Args)]
@@ -341,6 +344,19 @@ impl Del {
     }
 
     pub(super) async fn request(&self, operands: &[Bytes], program: Program) -> Result<DeleteRangeRequest> {
+        let has_range_flag = self.prefix || self.from_key || self.range;
+        let (key, range_end) = match pitfalls::all_keys(self.all, has_range_flag, operands, program)? {
+            Some(all) => all,
+            None => self.named_range(operands, program).await?,
+        };
+        Ok(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: self.prev_kv,
+        })
+    }
+
+    async fn named_range(&self, operands: &[Bytes], program: Program) -> Result<(Bytes, Bytes)> {
         let ([key] | [key, _]) = operands else {
             let message = "del command needs one argument as key and an optional argument as range_end";
             return Err(Failure::bad_arguments(message));
@@ -361,11 +377,7 @@ impl Del {
             );
             tokio::time::sleep(RANGE_DELETE_DELAY).await;
         }
-        Ok(DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: self.prev_kv,
-        })
+        Ok((key, range_end))
     }
 }
 
@@ -391,7 +403,7 @@ impl Compaction {
     }
 }
 
-/// etcdctl ignores all operands of `get` and `put` after the second.
+/// etcdctl ignores all operands of `get`, `put` and `watch` after the second.
 pub(super) fn check_nothing_dropped(operands: &[Bytes], program: Program) -> Result {
     if operands.len() > 2 && program != Program::Etcdctl {
         return Err(Failure::bad_arguments(

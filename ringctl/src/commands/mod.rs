@@ -21,6 +21,7 @@ mod mirror;
 mod overwrite;
 mod own_flags;
 mod parse;
+mod pitfalls;
 mod prune;
 mod quota;
 mod reclaim;

@@ -2,7 +2,7 @@
 
 use super::Command;
 use super::extension::RingdOnlyCommand;
-use super::own_flags;
+use super::{own_flags, pitfalls};
 use crate::offline;
 use crate::online::cli::syntax::{self, CommandPath};
 use crate::online::cli::variables::Variables;
@@ -50,6 +50,7 @@ pub(crate) fn command_tree() -> clap::Command {
 /// The online commands that etcdctl has.
 pub(crate) fn etcdctl_command_tree() -> clap::Command {
     let all = command_tree();
+    let hide_all = |command: clap::Command| command.mut_arg("all", |flag| flag.hide(true));
     let commands = (all.get_subcommands()).filter(|command| !RingdOnlyCommand::has_subcommand(command.get_name()));
     clap::Command::new("etcdctl")
         .about(all.get_about().cloned().unwrap_or_default())
@@ -64,6 +65,11 @@ pub(crate) fn etcdctl_command_tree() -> clap::Command {
                     .is_some_and(|name| own_flags::SOURCE_FLAGS.contains(&name));
                 flag.hide(is_own)
             })
+        })
+        .mut_subcommand("del", hide_all)
+        .mut_subcommand("role", |role| {
+            role.mut_subcommand("grant-permission", hide_all)
+                .mut_subcommand("revoke-permission", hide_all)
         })
 }
 
@@ -103,6 +109,12 @@ pub(super) fn parse(
     }
     let with_usage = |message: String| Failure::error(format!("{message}\n{}", help::usage(&path)));
     let mut scanned = path.scan(arguments).map_err(with_usage)?;
+    if program == Program::Ringctl && !scanned.wants_help {
+        if !has_key_operands(&path.names()[1..]) {
+            scanned.operands.drop_carriage_returns();
+        }
+        pitfalls::check(&path, &scanned)?;
+    }
     let operands = &scanned.operands;
     let output = match path.names()[1..] {
         _ if scanned.wants_help || path.command.has_subcommands() => describe(&path).into_bytes(),
@@ -111,12 +123,12 @@ pub(super) fn parse(
         ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?, root.clone()),
         ["help"] => help_topic(program, root, &operands.values)?.into_bytes(),
         _ => {
-            if program == Program::Ringctl && !has_key_operands(&path.names()[1..]) {
-                scanned.operands.drop_carriage_returns();
-            }
             let variables = Variables::for_line(&scanned);
             own_flags::check(&path, &scanned, &variables)?;
             let environment = environment::apply(&path, &mut scanned, variables);
+            if program == Program::Ringctl {
+                pitfalls::drop_default_endpoint(&path, &mut scanned)?;
+            }
             if own_flags::is_offline(&path.names()[1..].join(" "), &scanned) {
                 scanned.remove("expect-cluster");
             }
@@ -218,16 +230,42 @@ mod tests {
         top --flow-schema=m --apiserver-user=u -w json | 4 | --write-out=json does not apply
         member replace 1 new --peer-urls=http://127.0.0.1:1 --peer-urls=http://127.0.0.1:2 | 128 | more than once";
 
+    /// Like [`REFUSED`], for the mistakes that etcdctl accepts. `''` is an empty word.
+    const PITFALLS: &str = "\
+        check perf --prefix= | 128 | --prefix is empty
+        check datascale --prefix= | 128 | --prefix is empty
+        make-mirror D --prefix= | 128 | --prefix is empty
+        make-mirror D --prefix=/a --dest-prefix= | 128 | --dest-prefix is empty
+        revert --prefix=/a --prefix= --to-revision=2 | 128 | --prefix is empty
+        revert --prefix= --to-revision=2 --dry-run | 128 | --prefix is empty
+        revert -n a --etcd-prefix= | 128 | --etcd-prefix is empty
+        diff A B -n a --etcd-prefix= | 128 | --etcd-prefix is empty
+        lock '' true | 128 | name for lock is empty
+        elect '' --listen | 128 | name for elect is empty
+        member add '' --peer-urls=U | 128 | is empty
+        member replace 1 '' --peer-urls=U | 128 | is empty
+        defrag URL | 128 | would ignore \"URL\"
+        endpoint health URL | 128 | would ignore
+        check perf /prefix/ | 128 | would ignore
+        role grant-permission r read a b c | 128 | would ignore \"c\"
+        role revoke-permission r a b c | 128 | would ignore \"c\"
+        auth enabel | 1 | unknown command \"enabel\" for \"ringctl auth\"
+        backup verfy URL | 1 | unknown command
+        '' | 1 | unknown command";
+
     fn parsed(program: Program, line: &str) -> Result<Invocation> {
-        let arguments = line.split_whitespace().map(OsString::from).collect();
+        let arguments = line
+            .split_whitespace()
+            .map(|word| word.replace("''", "").into())
+            .collect();
         Ok(parse(program, &command_tree().name(program.name()), arguments)?
             .expect(line)
             .1)
     }
 
     #[test]
-    fn flag_without_effect_is_refused() {
-        for case in REFUSED.lines() {
+    fn empty_or_ignored_input_is_refused() {
+        for case in REFUSED.lines().chain(PITFALLS.lines()) {
             let [line, code, text] = Vec::from_iter(case.split(" | ")).try_into().unwrap();
             let failure = parsed(Program::Ringctl, line).err().expect(line);
             assert_eq!(failure.code.to_string(), code, "{line}");

@@ -52,6 +52,9 @@ impl KeptMembers {
         if kept.entries.is_empty() {
             return Err("list the members that stay".to_string());
         }
+        if list.split(',').any(|entry| entry.trim().is_empty()) {
+            return Err("an entry is empty, and may stand for a member that is to stay".to_string());
+        }
         Ok(kept)
     }
 

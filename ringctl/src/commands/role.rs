@@ -1,10 +1,12 @@
 //! The `role` commands.
 
 use super::kv::{ZERO_KEY, prefix_range};
+use super::pitfalls;
 use crate::online::cli::PositionalArgs;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions};
+use crate::program::Program;
 use ringd_client::Bytes;
 use ringd_client::proto::permission::Type;
 use ringd_client::proto::{
@@ -41,6 +43,9 @@ pub(crate) struct RangeFlags {
     /// Apply to the key and all greater keys
     #[arg(long)]
     from_key: bool,
+    /// Apply to all keys
+    #[arg(long)]
+    all: bool,
 }
 
 impl Role {
@@ -79,14 +84,17 @@ impl Role {
 }
 
 async fn grant(invocation: &Invocation, flags: &RangeFlags) -> Result {
-    let [role, access, key, rest @ ..] = &invocation.operands.values[..] else {
-        let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
-        return Err(Failure::bad_arguments(message));
+    let (role, access, bounds) = match &invocation.operands.values[..] {
+        [role, access, bounds @ ..] if flags.all || !bounds.is_empty() => (role, access, bounds),
+        _ => {
+            let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
+            return Err(Failure::bad_arguments(message));
+        }
     };
     let (name, access) = (PositionalArgs::text(role)?, PositionalArgs::text(access)?);
     let perm_type = Type::from_str_name(&access.to_uppercase());
     let perm_type = perm_type.ok_or_else(|| Failure::bad_arguments(format!("invalid permission type: {access}")))?;
-    let (key, range_end) = flags.range(key, rest.first()).map_err(Failure::bad_arguments)?;
+    let (key, range_end) = flags.range(bounds, invocation.program)?;
     let perm = Some(Permission {
         perm_type: perm_type.into(),
         key,
@@ -99,12 +107,17 @@ async fn grant(invocation: &Invocation, flags: &RangeFlags) -> Result {
 }
 
 async fn revoke(invocation: &Invocation, flags: &RangeFlags) -> Result {
-    let [role, given_key, rest @ ..] = &invocation.operands.values[..] else {
-        let message = "role revoke-permission command requires role name and key [endkey] as its argument";
-        return Err(Failure::bad_arguments(message));
+    let (role, bounds) = match &invocation.operands.values[..] {
+        [role, bounds @ ..] if flags.all || !bounds.is_empty() => (role, bounds),
+        _ => {
+            let message = "role revoke-permission command requires role name and key [endkey] as its argument";
+            return Err(Failure::bad_arguments(message));
+        }
     };
-    let (key, range_end) = flags.range(given_key, rest.first()).map_err(Failure::bad_arguments)?;
+    let (key, range_end) = flags.range(bounds, invocation.program)?;
+    let given_key = bounds.first().cloned().unwrap_or_default();
     let subject = match &range_end[..] {
+        _ if flags.all => b"all keys".to_vec(),
         b"" => [b"key ", &given_key[..]].concat(),
         b"\0" => [b"range [", &given_key[..], b", <open ended>"].concat(),
         end => [b"range [", &given_key[..], b", ", end, b")"].concat(),
@@ -119,7 +132,16 @@ async fn revoke(invocation: &Invocation, flags: &RangeFlags) -> Result {
 }
 
 impl RangeFlags {
-    fn range(&self, key: &Bytes, end: Option<&Bytes>) -> Result<(Bytes, Bytes), &'static str> {
+    /// `bounds` are the key and the range end, as far as they are given.
+    fn range(&self, bounds: &[Bytes], program: Program) -> Result<(Bytes, Bytes)> {
+        if let Some(all) = pitfalls::all_keys(self.all, self.prefix || self.from_key, bounds, program)? {
+            return Ok(all);
+        }
+        let key = bounds.first().cloned().unwrap_or_default();
+        self.named_range(&key, bounds.get(1)).map_err(Failure::bad_arguments)
+    }
+
+    fn named_range(&self, key: &Bytes, end: Option<&Bytes>) -> Result<(Bytes, Bytes), &'static str> {
         // etcdctl ignores a range end after an empty key.
         match (end.filter(|_| !key.is_empty()), self.prefix, self.from_key) {
             (Some(_), true, _) => Err("unexpected endkey argument with --prefix flag"),

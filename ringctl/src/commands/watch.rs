@@ -55,6 +55,7 @@ impl Watch {
             .await;
         }
         let (range, command) = split_operands(&invocation.operands, &default_range)?;
+        kv::check_nothing_dropped(&range, invocation.program)?;
         let request = self.request(&range).map_err(Failure::bad_arguments)?;
         let (client, printer) = invocation.connect_without_timeout().await?;
         let watcher = client.with_require_leader(true).watch(request).await;
@@ -123,6 +124,7 @@ async fn run_interactively(client: &Client, printer: Printer, default_range: &[B
             Some((b"watch", arguments)) => {
                 let (flags, operands) = parse_line::<Watch>(arguments).map_err(Failure::bad_arguments)?;
                 let (range, command) = split_operands(&operands, default_range)?;
+                kv::check_nothing_dropped(&range, program)?;
                 match flags.request(&range) {
                     Ok(request) => {
                         let watcher = client.watch(request).await;

@@ -77,6 +77,9 @@ pub(crate) struct Arguments {
 }
 
 pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    if program == Program::Ringctl && arguments.data_dir.as_ref().is_some_and(|path| path.is_empty()) {
+        return Err(BadFlags("--data-dir is empty; omit it to restore to NAME.etcd".to_string()).into());
+    }
     let revision = revision(program, arguments)?;
     let (members, member_id) = cluster(arguments)?;
     // This comes first, so that a mistyped path or a killed pipe leaves no directories behind.

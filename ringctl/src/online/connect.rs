@@ -272,10 +272,20 @@ pub(super) fn endpoints(globals: &GlobalFlags) -> Result<Vec<String>> {
         true => Vec::new(),
         false => discover(globals)?,
     };
-    Ok(match discovered.is_empty() {
-        true => globals.listed_endpoints(),
-        false => discovered,
-    })
+    let endpoints = if discovered.is_empty() {
+        globals.listed_endpoints()
+    } else {
+        discovered
+    };
+    // A command for each endpoint would succeed without doing anything.
+    if endpoints.is_empty() && !globals.is_etcdctl {
+        return Err(Failure::new(
+            exit::BAD_CONNECTION,
+            "no available endpoints: --endpoints, --discovery-srv or the ETCDCTL_ variable of either is set, but \
+             leads to none",
+        ));
+    }
+    Ok(endpoints)
 }
 
 fn discover(globals: &GlobalFlags) -> Result<Vec<String>> {

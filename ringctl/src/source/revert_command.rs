@@ -46,7 +46,12 @@ impl RevertCommand {
 
     /// Like [`Self::of_key`]. A star in `prefix` stands for itself.
     pub(crate) fn of_prefix(&self, prefix: &[u8], revision: i64) -> Option<String> {
-        (!prefix.contains(&0)).then(|| self.line(shell::flag("prefix", &escape_stars(prefix)), revision, ""))
+        let pattern = if prefix.is_empty() {
+            b"*".to_vec()
+        } else {
+            escape_stars(prefix)
+        };
+        (!prefix.contains(&0)).then(|| self.line(shell::flag("prefix", &pattern), revision, ""))
     }
 
     fn line(&self, selection: String, revision: i64, leases: &str) -> String {

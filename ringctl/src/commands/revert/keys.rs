@@ -95,7 +95,7 @@ fn has_match(part: &KeySelection, (earlier, current): (&Listing, &CurrentKeys)) 
 /// Refuses a prefix without keys if it is a list, or lacks only its leading slash.
 async fn check_spelling(past: &Past, prefixes: &[OsString], states: (&Listing, &CurrentKeys)) -> Result {
     for text in prefixes.iter().filter_map(|prefix| prefix.to_str()) {
-        if text.is_empty() || has_match(&KeySelection::prefix(text), states) {
+        if has_match(&KeySelection::prefix(text), states) {
             continue;
         }
         let refuse = |remedy: &str| Failure::error(format!("no key matches {}; {remedy}", go::quote(text.as_bytes())));

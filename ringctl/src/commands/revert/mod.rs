@@ -138,10 +138,6 @@ impl Revert {
         let problem = match &self.namespace {
             None if !has_keys => "--prefix, --exact-key or --namespace is required".to_string(),
             None if self.exact_key.iter().any(|key| key.is_empty()) => "--exact-key is empty".to_string(),
-            // A script's variable may be unset, and nobody reads its plan.
-            None if self.yes && self.prefix.iter().any(|prefix| prefix.is_empty()) => {
-                "--prefix is empty; to revert all keys without a confirmation, pass --prefix '*'".to_string()
-            }
             None => return Ok(None),
             Some(_) if has_keys => "--namespace cannot be combined with --prefix or --exact-key".to_string(),
             // A negative duration is parsed as zero.

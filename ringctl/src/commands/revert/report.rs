@@ -47,17 +47,25 @@ impl Reporter {
         if self.is_dry_run {
             stderr_line!("{}; this dry run has changed nothing", self.cluster);
         }
-        if self.is_dry_run || plan.changes.is_empty() {
+        if plan.changes.is_empty() {
             return Ok(false);
         }
-        if plan.doubts_origin && !self.allows_other_cluster {
+        let is_doubted = plan.doubts_origin && !self.allows_other_cluster;
+        let refusal = || {
+            Failure::error(
+                "nothing was changed, because the source may be of another cluster; if it is the right one, pass \
+                 --allow-other-cluster",
+            )
+        };
+        if is_doubted && self.is_confirmed {
+            return Err(refusal());
+        }
+        if self.is_dry_run {
+            return Ok(false);
+        }
+        if is_doubted {
             let question = "The source may be of another cluster. Apply these changes anyway?";
-            if self.is_confirmed || self.cluster.confirm(question).await.is_err() {
-                return Err(Failure::error(
-                    "nothing was changed, because the source may be of another cluster; if it is the right one, pass \
-                     --allow-other-cluster",
-                ));
-            }
+            self.cluster.confirm(question).await.map_err(|_| refusal())?;
         } else if !self.is_confirmed {
             self.cluster.confirm("Apply these changes?").await?;
         }

@@ -9,6 +9,8 @@ use clap::Arg;
 
 /// Variables that set no flag. `ETCDCTL_API` selected the API version up to etcdctl 3.5.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+/// The flags that select the cluster. ringctl passes their empty variables on, where etcdctl would use the default.
+const CLUSTER_FLAGS: [&str; 3] = ["discovery-srv", "endpoints", "expect-cluster"];
 const SECRET_FLAGS: [&str; 2] = ["password", "auth-jwt-token"];
 
 /// Problems with the `ETCDCTL_*` environment variables. They are reported only by commands that connect.
@@ -38,12 +40,13 @@ pub(crate) fn apply<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>, v
             report.unrecognized.push(name);
             continue;
         };
-        if !scanned.values(flag.get_long().unwrap_or_default()).is_empty() {
+        let long = flag.get_long().unwrap_or_default();
+        if !scanned.values(long).is_empty() {
             // Runbooks keep all members in the variable, and some of their commands need another endpoint.
-            if path.root().get_name() != "ringctl" || flag.get_long() != Some("endpoints") {
+            if path.root().get_name() != "ringctl" || long != "endpoints" {
                 report.shadowed.get_or_insert(name);
             }
-        } else if !value.is_empty()
+        } else if (!value.is_empty() || scanned.is_lenient && CLUSTER_FLAGS.contains(&long))
             && let Err(error) = scanned.set(flag, &value)
         {
             // etcdctl reads an invalid boolean, such as `ETCDCTL_INSECURE_TRANSPORT=no`, as false.

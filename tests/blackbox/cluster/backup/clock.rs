@@ -57,7 +57,7 @@ fn times_recover_after_the_clock_was_briefly_wrong_either_way() {
         for (time, revision) in [(&before, 2), (&after, 4), (&restarted, 5)] {
             assert_restores(&backup, time, revision);
         }
-        let revert = ["revert", "--prefix=", "--dry-run", "--from", &backup.url];
+        let revert = ["revert", "--prefix=*", "--dry-run", "--from", &backup.url];
         let plan = output(ringctl(&revert).args(["--to-time", &after, "--endpoints", &server.address()]));
         assert!(plan.out.contains("1 to update, 0 to delete"), "{plan:?}");
         assert!(assert_succeeds(backup.run("list", &[])).error.contains("clock stepped"));

@@ -362,7 +362,11 @@ fn file_that_may_be_of_another_cluster_needs_its_own_confirmation() {
     );
     let refuses = |server: &Server, doubt: &str| {
         let before = contents(server);
-        for line in [revert.clone(), format!("{revert} --yes")] {
+        for line in [
+            revert.clone(),
+            format!("{revert} --yes"),
+            format!("{revert} --yes --dry-run"),
+        ] {
             assert_fails(run(server, &line), &[doubt, "--allow-other-cluster"]);
         }
         assert!(

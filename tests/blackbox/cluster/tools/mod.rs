@@ -2,6 +2,7 @@
 
 mod credentials;
 mod directories;
+mod empty_input;
 mod free_space;
 mod help;
 mod input;
@@ -9,6 +10,7 @@ mod maintenance;
 mod output_files;
 mod passwords;
 mod permissions;
+mod preconditions;
 mod prune;
 mod targets;
 mod tls;

@@ -11,6 +11,8 @@ fn mistyped_names_remove_no_member() {
     for (list, cause) in [
         ("one,tow,trhee", r#"lists "tow", "trhee", but"#),
         ("one,two,Three", r#"lists "Three", but"#),
+        ("one,,three", "an entry is empty"),
+        ("one,two,", "an entry is empty"),
         ("one,two,two", "listed twice"),
     ] {
         let line = format!("member prune --initial-cluster={list}");

@@ -2,6 +2,7 @@
 
 use super::{backup, command};
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use support::cli::ringctl_path;
@@ -33,13 +34,17 @@ const PRINTING: &[&str] = &[
     "snapshot -w json status F --help=false",
 ];
 
+/// This line is accepted only under the name etcdutl.
+const EMPTY_DIRECTORY: &str = "snapshot restore F --data-dir= --wal-dir= --timeout -1s";
+
 const OTHERS: &[&str] = &[
     "--data-dir D snapshot restore F",
     "snapshot --data-dir=D restore F",
     "--data-dir restore --name default snapshot restore F",
     "--data-dir first s r F --data-dir=-last --skip-hash-check=false --skip-hash-check -w protobuf",
     "snapshot restore F --data-dir -D --bump-revision 0x10 --mark-compacted=T",
-    "snapshot restore F --data-dir= --wal-dir= --timeout -1s",
+    EMPTY_DIRECTORY,
+    "snapshot restore F --wal-dir= --timeout -1s",
     "snapshot restore F --data-dir",
     "snapshot restore F --data D",
     "snapshot restore F --skip-hash-check true",
@@ -67,7 +72,9 @@ fn flags_and_commands_follow_cobra_and_pflag() {
     let (backup, _) = backup(Program::Reference, directory.path());
     let mut differences = Vec::new();
     for line in PRINTING.iter().chain(OTHERS) {
-        let mut ours = run(command(&[]), line, &backup);
+        let mut program = command(&[]);
+        program.arg0(if *line == EMPTY_DIRECTORY { "etcdutl" } else { "ringctl" });
+        let mut ours = run(program, line, &backup);
         let mut theirs = run(Command::new(tool("reference/etcdutl")), line, &backup);
         if PRINTING.contains(line) {
             assert_eq!(theirs.0, Some(0), "{line}");

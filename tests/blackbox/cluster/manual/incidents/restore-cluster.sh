@@ -7,7 +7,7 @@ await_backup
 put colour yellow
 await_backup
 good=$(revision) TIME=$(date -u +%FT%T.%6NZ) TOKEN=restored
-eventually ringctl del --prefix ''
+eventually ringctl del --all
 await_backup
 check " to $(revision) "
 crash
