@@ -5,6 +5,7 @@ use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_state_machine::state_table::{ClusterRole, Operation};
 
 use super::harness::{Replicator, change, pair};
+use crate::backup::harness::{output, ringctl};
 use crate::catching_up::served;
 use crate::states::assert_offline_commands;
 use support::block_on;
@@ -31,6 +32,11 @@ fn assert_column(server: &mut Server, role: ClusterRole) {
         assert_eq!(served.contains(&method), allows(method), "{role:?} {method:?}");
     }
     server.stop();
+    // A copy of the file is a backup, so its status passes only if it restores.
+    let copy = server.data_directory().with_file_name("copy.db");
+    std::fs::copy(server.page_file(), &copy).unwrap();
+    let status = output(ringctl(&["snapshot", "status"]).arg(&copy));
+    assert_eq!(status.code == Some(0), role.allows(Operation::Restore), "{status:?}");
     assert_offline_commands(server, |operation| role.allows(operation), "standby");
 }
 

@@ -2,7 +2,6 @@
 
 use super::*;
 use std::fs;
-use std::os::unix::process::CommandExt;
 use support::cli::CliProgram;
 
 #[test]
@@ -58,15 +57,18 @@ fn empty_key_deletes_and_grants_nothing_and_all_does() {
 fn empty_variable_selects_no_other_cluster() {
     let server = Server::subject(&[]);
     // The missing file would end each command before it could turn to the default endpoint.
-    let health = || ringctl(&["endpoint", "health", "--cacert=missing"]);
+    let health = |program| named(program, &["endpoint", "health", "--cacert=missing"]);
     for name in ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"] {
-        assert_fails(output(health().env(name, "")), &["no available endpoints"]);
-        assert_fails(output(health().env(name, "").arg0("etcdctl")), &["open missing"]);
+        assert_fails(output(health("ringctl").env(name, "")), &["no available endpoints"]);
+        assert_fails(output(health("etcdctl").env(name, "")), &["open missing"]);
         let mut command = ringctl(&[]);
         command.env(name, "");
         assert_succeeds(with_input(command, &server, "put a 1", ""));
     }
-    assert_fails(output(health().arg("--discovery-srv=")), &["no available endpoints"]);
+    assert_fails(
+        output(health("ringctl").arg("--discovery-srv=")),
+        &["no available endpoints"],
+    );
     assert_fails(offline("defrag --endpoints="), &["no available endpoints"]);
     let mut command = ringctl(&[]);
     command.env("ETCDCTL_EXPECT_CLUSTER", "");
@@ -80,8 +82,8 @@ fn status_refuses_what_a_restore_refuses_and_a_restore_needs_its_directory() {
     let file = directory.path().join("file");
     control(&server, &format!("snapshot save {}", file.display()));
     let run = |name: &str, line: &str| {
-        let mut command = ringctl(&Vec::from_iter(line.split(' ')));
-        output(command.arg0(name).current_dir(&directory))
+        let mut command = named(name, &Vec::from_iter(line.split(' ')));
+        output(command.current_dir(&directory))
     };
     assert_fails(
         run("ringctl", "snapshot restore file --data-dir="),

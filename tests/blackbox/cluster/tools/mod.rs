@@ -17,9 +17,18 @@ mod tls;
 
 use crate::backup::harness::*;
 use std::io::{Seek, Write};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
+use support::cli::ringctl_path;
 use support::cluster::CommandOutput;
 use support::server::Server;
+
+/// ringctl, started under this name.
+fn named(name: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(ringctl_path());
+    command.arg0(name).env_clear().args(arguments);
+    command
+}
 
 /// Runs a command that needs no cluster.
 fn offline(line: &str) -> CommandOutput {

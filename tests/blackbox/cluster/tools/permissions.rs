@@ -63,7 +63,7 @@ fn user_who_can_only_read_the_source_takes_over_no_standby_and_no_backup() {
     for program in [Program::Ringd, Program::Reference, Program::Etcd351] {
         let (source, destination) = (start(program, "source", &[]), start(Program::Ringd, "other", &[]));
         // The line ends with an empty prefix.
-        restrict(&source, &["read --prefix "]);
+        restrict(&source, &["read --all"]);
         let line = format!("replicate --to={} {ANN}", destination.address());
         assert_fails(
             online(&source, &line),

@@ -3,14 +3,13 @@
 use super::*;
 use ringd_client::proto::RangeRequest;
 use std::io::{BufRead, BufReader, Read};
-use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use support::exited::KillOnDrop;
 
 /// Starts a command, and returns once it has printed a line.
 fn start(name: &str, server: &Server, words: &[&str]) -> KillOnDrop {
-    let mut command = ringctl(&["--command-timeout=60s", "--endpoints", &server.address()]);
-    command.arg0(name).args(words);
+    let mut command = named(name, &["--command-timeout=60s", "--endpoints", &server.address()]);
+    command.args(words);
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
