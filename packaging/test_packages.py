@@ -293,7 +293,8 @@ class Packages(unittest.TestCase):
         chart = self.package("ringd-*.tgz")
         version = chart.stem.removeprefix("ringd-")
         self.assertIn(f"\nversion: {version}\n", run(helm, "show", "chart", chart))
-        rendered = run(helm, "template", chart, "--set=metrics.prometheusRule.enabled=true")
+        values = "auth.client.secureTransport=true,metrics.prometheusRule.enabled=true"
+        rendered = run(helm, "template", chart, f"--set={values}")
         self.assertIn(f'"ringd.invalid/ringd:{version}"', rendered)
         self.assertIn("RingdNoLeader", rendered)
         tarball = self.package(f"ringd-*-linux-{platform.machine()}.tar.gz")

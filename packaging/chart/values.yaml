@@ -29,11 +29,13 @@ auth:
   createSecrets: true
   rbac:
     # Turn authentication on, whenever a member starts and finds it off. A restored backup gets this password too.
+    # Changing it to false leaves authentication on, until you run `ringctl auth disable`.
     create: true
     # Generated, unless this or existingSecret is set.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
+  # These apply only with rbac.create.
   token:
     # With false, the tokens are simple.
     enabled: true
@@ -47,7 +49,7 @@ auth:
       filename: jwt-token.pem
   # A certificate comes from existingSecret or from cert-manager, and is generated if neither is set.
   client:
-    # Unless this is set, a new release gets TLS and an upgrade keeps what it has. Set it for `helm template`.
+    # Unless this is set, a new release gets TLS and an upgrade keeps what it has. `helm template` needs it.
     # secureTransport: true
     # Require a certificate from clients.
     enableAuthentication: false
@@ -57,7 +59,7 @@ auth:
     caFilename: ca.crt
     # A cert-manager issuer that provides ca.crt, such as {name: my-ca, kind: ClusterIssuer}.
     issuerRef: {}
-    # Further names in a generated or issued certificate.
+    # Further names, but no IP addresses, in a generated or issued certificate. Only cert-manager can add one later.
     extraDnsNames: []
   peer:
     # Mutual TLS between the members. It cannot change after the installation.
@@ -83,7 +85,7 @@ resources:
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 256Mi}
 
-# Set a retention unless the clients compact, as Kubernetes does.
+# Set a retention unless the clients compact, as Kubernetes does: a duration, or a number in the mode revision.
 autoCompactionMode: ""
 autoCompactionRetention: ""
 logLevel: info

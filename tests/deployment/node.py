@@ -13,7 +13,7 @@ import unittest
 from pathlib import Path
 
 from network import networks
-from tools import ENVIRONMENT, RINGCTL, RINGD, ROOT, TARGET, WAIT_SECONDS, Json, need, run, wait_until
+from tools import ENVIRONMENT, RINGCTL, RINGD, ROOT, TARGET, WAIT_SECONDS, Json, need, run, secret_files, wait_until
 
 # The image's user and variables, as in packaging/image.py.
 IMAGE_USER = 999
@@ -95,7 +95,7 @@ class Node:
         self.objects[f"Secret/{name}"] = {"data": data}
 
     def secret(self, name: str) -> dict[str, str]:
-        return {key: base64.b64decode(text).decode() for key, text in self.objects[f"Secret/{name}"]["data"].items()}
+        return secret_files(self.objects[f"Secret/{name}"])
 
 
 class Pod:

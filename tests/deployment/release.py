@@ -30,9 +30,10 @@ class Release:
         old = self.stateful_set if self.objects else {"replicas": 0}
         self.values |= values
         flags = [f"--is-upgrade={bool(self.objects)}"]
-        if self.objects and "secureTransport" not in self.values.get("auth", {}).get("client", {}):
+        if "secureTransport" not in self.values.get("auth", {}).get("client", {}):
             # With an apiserver, the chart looks this up itself.
-            flags.append(f"--set=auth.client.secureTransport={json.dumps('client-urls=https' in json.dumps(old))}")
+            has_tls = not self.objects or "client-urls=https" in json.dumps(old)
+            flags.append(f"--set=auth.client.secureTransport={json.dumps(has_tls)}")
         self.objects = render(self.values, *flags, release=self.name)
         new = self.stateful_set
         # With an apiserver, the chart looks the size up and omits the hook itself.

@@ -9,7 +9,21 @@ from pathlib import Path
 
 import yaml
 
-from tools import ALL_OPTIONS, CHART, HELM, CommandFailed, Json, render, run
+from tools import (
+    ALL_OPTIONS,
+    CHART,
+    HELM,
+    NAMESPACE,
+    ROOT,
+    WITH_TLS,
+    CommandFailed,
+    Json,
+    render,
+    render_new,
+    run,
+    secret_files,
+    verify,
+)
 
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 REMOVABLE = r"\.(registry|podAntiAffinityPreset|resources)$|SecurityContext\.(?!enabled)|issuerRef\."
@@ -31,6 +45,16 @@ MISTAKES = {
     "auth: {client: {existingSecret: a, secureTransport: false}}": "secureTransport",
     "auth: {client: {secureTransport: true, enableAuthentication: true}}": "signs no clients",
     "auth: {client: {existingSecret: a, issuerRef: {name: b}}}": "set either",
+    "auth: {client: {issuerRef: {name: ''}}}": "issuerRef.name",
+    "auth: {client: {extraDnsNames: [10.0.0.1]}}": "extraDnsNames",
+    "auth: {client: {extraDnsNames: [a..example]}}": "extraDnsNames",
+    f"auth: {{rbac: {{rootPassword: {37 * 'é'}}}}}": "72 bytes",
+    "{autoCompactionMode: revision, autoCompactionRetention: 1h}": "never compact",
+    "service: {port: 2379, ports: {client: 12379}}": "differs from service.ports.client",
+    "livenessProbe: {successThreshold: 2}": "successThreshold",
+    "global: {compatibility: {openshift: {adaptSecurityContext: Force}}}": "adaptSecurityContext",
+    "backup: {enabled: true, existingClaim: a, identitySecret: age}": "plain text",
+    "extraEnvVars: [{name: POD_NAME, value: a}]": "POD_NAME",
     "backup: {enabled: true}": "backup.url",
     "backup: {enabled: true, url: /var/tmp}": "url",
     "backup: {enabled: true, url: 'az:/container'}": "url",
@@ -44,7 +68,8 @@ EMBEDDERS = {
         {prefix: /apisix, timeout: 30, service: {port: 2379},
          auth: {rbac: {create: false}, tls: {enabled: false, verify: true, sni: ""}}}""",
     "Milvus": """
-        {name: etcd, service: {port: 2379, peerPort: 2380}, auth: {rbac: {enabled: false, create: false}},
+        {name: etcd, service: {port: 2379, peerPort: 2380}, auth: {rbac: {enabled: false, create: false},
+         client: {secureTransport: false}},
          persistence: {storageClass: null, accessMode: ReadWriteOnce}}""",
 }
 
@@ -81,10 +106,10 @@ class Templates(unittest.TestCase):
     def test_mistakes_are_refused_by_name(self) -> None:
         for values, error in MISTAKES.items():
             with self.subTest(values), self.assertRaisesRegex(CommandFailed, error):
-                render(yaml.safe_load(values))
+                render_new(yaml.safe_load(values))
 
     def test_defaults_are_restricted_and_let_unready_members_find_each_other(self) -> None:
-        objects = render({})
+        objects = render_new({})
         members = objects["StatefulSet/ringd"]["spec"]
         service = objects[f"Service/{members['serviceName']}"]["spec"]
         self.assertEqual((service["clusterIP"], service["publishNotReadyAddresses"]), ("None", True))
@@ -98,17 +123,39 @@ class Templates(unittest.TestCase):
             self.assertTrue(context["runAsNonRoot"] and context["readOnlyRootFilesystem"])
             self.assertEqual(context["capabilities"], {"drop": ["ALL"]})
 
-    def test_new_release_has_client_tls_and_a_rendering_that_may_be_an_upgrade_must_say_so(self) -> None:
-        objects = render({})
+    def test_rendering_must_say_whether_the_release_has_client_tls(self) -> None:
+        objects = render({}, WITH_TLS)
         self.assertIn("Secret/ringd-client-tls", objects)
         self.assertIn("--listen-client-urls=https://", json.dumps(objects["StatefulSet/ringd"]))
-        for flag in ("--is-upgrade", "--set=auth.createSecrets=false", "--set=auth.peer.existingSecret=own"):
-            with self.subTest(flag):
+        others = ("--is-upgrade", "--set=auth.createSecrets=false", "--set=auth.peer.existingSecret=own")
+        for flags in ([], *([flag] for flag in others)):
+            with self.subTest(flags):
                 with self.assertRaisesRegex(CommandFailed, "set auth.client.secureTransport"):
-                    render({}, flag)
-                plain = render({"auth": {"client": {"secureTransport": False}}}, flag)
+                    render({}, *flags)
+                plain = render({"auth": {"client": {"secureTransport": False}}}, *flags)
                 self.assertIn("--listen-client-urls=http://", json.dumps(plain["StatefulSet/ringd"]))
         self.assertNotIn("Secret/ringd-client-tls", render({"auth": {"tls": {"enabled": False}}}))
+
+    def test_generated_certificate_has_every_name_that_the_page_gives_to_clients(self) -> None:
+        page = (ROOT / "docs/start/helm.md").read_text()
+        [endpoints] = re.findall("NEW=(.+)", page)
+        names = {endpoint.removesuffix(":2379") for endpoint in endpoints.split(",")}
+        names |= set(re.findall("`(.+?)`", "".join(re.findall(r"^\| an?y? .+", page, re.MULTILINE))))
+        names.add(f"ringd-{SCHEMA['properties']['replicaCount']['maximum'] - 1}.ringd-headless")
+        suffixes = ["", *re.findall(r"`(\.NAMESPACE.*?)`", page)]
+        hosts = [name + suffix.replace("NAMESPACE", NAMESPACE) for name in names - {"localhost"} for suffix in suffixes]
+        self.assertEqual((len(names), len(suffixes)), (7, 4))
+        objects = render_new({"auth": {"client": {"extraDnsNames": ["etcd.example"]}}})
+        files = secret_files(objects["Secret/ringd-client-tls"])
+        for host in (*hosts, "localhost", "etcd.example"):
+            with self.subTest(host):
+                verify(files["tls.crt"], files["ca.crt"], host)
+        with self.assertRaisesRegex(CommandFailed, "hostname mismatch"):
+            verify(files["tls.crt"], files["ca.crt"], "ringd-0.other-headless")
+
+    def test_minimum_of_zero_available_pods_is_not_taken_for_unset(self) -> None:
+        budget = render_new({"pdb": {"minAvailable": 0}})["PodDisruptionBudget/ringd"]["spec"]
+        self.assertEqual((budget.get("minAvailable"), budget.get("maxUnavailable")), (0, None))
 
     def test_options_reach_their_objects(self) -> None:
         objects = render({}, "--values", ALL_OPTIONS)
@@ -144,7 +191,7 @@ class Templates(unittest.TestCase):
             (bucket, encrypted, "backup.recipients"),
         ):
             with self.subTest((backup, source)), self.assertRaisesRegex(CommandFailed, error):
-                render({"backup": backup, "startFromBackup": source})
+                render_new({"backup": backup, "startFromBackup": source})
         for backup, source in (
             (bucket | {"extraArgs": ["--replaces-timeline=000001-1af371ed"]}, bucket),
             (bucket, bucket | {"url": "s3://bucket/b"}),
@@ -152,12 +199,12 @@ class Templates(unittest.TestCase):
             (bucket, claim),
             (bucket | {"recipients": ["age1a"]}, encrypted),
         ):
-            self.assertIn("Deployment/ringd-backup", render({"backup": backup, "startFromBackup": source}))
+            self.assertIn("Deployment/ringd-backup", render_new({"backup": backup, "startFromBackup": source}))
 
     def test_backup_and_restore_find_the_files_of_their_secrets(self) -> None:
         secrets = {"enabled": True, "caSecret": "ca", "googleKeySecret": "gcp", "identitySecret": "private"}
         backup = secrets | {"url": "gs://bucket/a", "recipients": ["age1a"]}
-        pods = pod_templates(render({"backup": backup, "startFromBackup": secrets | {"url": "az://container/a"}}))
+        pods = pod_templates(render_new({"backup": backup, "startFromBackup": secrets | {"url": "az://container/a"}}))
         for owner, kind in (("Deployment/ringd-backup", "containers"), ("StatefulSet/ringd", "initContainers")):
             container = pods[owner]["spec"][kind][0]
             volumes = {each["name"]: each for each in pods[owner]["spec"]["volumes"]}
@@ -171,7 +218,7 @@ class Templates(unittest.TestCase):
             ):
                 path = Path(settings[setting])
                 self.assertEqual((mounts[str(path.parent)]["secret"]["secretName"], path.name), (secret, key))
-        plain = render({"backup": {"enabled": True, "url": "s3://bucket/a"}})["Deployment/ringd-backup"]
+        plain = render_new({"backup": {"enabled": True, "url": "s3://bucket/a"}})["Deployment/ringd-backup"]
         self.assertNotRegex(json.dumps(plain), "SSL_CERT_FILE|GOOGLE|--identity")
 
     def test_longest_release_name_gives_valid_names(self) -> None:
@@ -185,7 +232,8 @@ class Templates(unittest.TestCase):
         description = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": [dependency]}
         (parent / "Chart.yaml").write_text(json.dumps(description))
         values = {"global": {"imageRegistry": "registry.example", "other": 1}, "etcd": {"enabled": True}}
-        objects = render(values, release="app", chart=parent)
+        with_tls = "--set=etcd.auth.client.secureTransport=true"
+        objects = render(values, with_tls, release="app", chart=parent)
         self.assertLessEqual({"Service/app-etcd", "Service/app-etcd-headless", "Secret/app-etcd"}, objects.keys())
         [container] = pod_templates(objects)["StatefulSet/app-etcd"]["spec"]["containers"]
         self.assertRegex(container["image"], "^registry.example/ringd:")
@@ -195,12 +243,14 @@ class Templates(unittest.TestCase):
                 self.assertIn("StatefulSet/app-etcd", render({}, release="app", chart=parent))
 
     def test_disabled_token_needs_no_key(self) -> None:
-        objects = render({"auth": {"token": {"enabled": False}}})
+        objects = render_new({"auth": {"token": {"enabled": False}}})
         self.assertNotRegex(json.dumps(objects), "jwt-|--auth-token=jwt")
 
     def test_empty_keys_are_as_if_absent(self) -> None:
+        # Each says in its own way whether the release has client TLS. An empty `auth` is tried with an apiserver.
+        embedded = {"auth": {"tls": {"enabled": True}}}
         with_tls = {"auth": {"client": {"secureTransport": True}}}
-        for given in ({}, with_tls, yaml.safe_load(ALL_OPTIONS.read_text())):
+        for given in (embedded, with_tls, yaml.safe_load(ALL_OPTIONS.read_text())):
             expected = without_secret_data(render(given))
             for depth in range(4):
                 with self.subTest(keys=len(given), depth=depth):
@@ -208,13 +258,13 @@ class Templates(unittest.TestCase):
 
     def test_null_removes_the_registry_resources_and_ids(self) -> None:
         values = {"image": {"registry": None}, "resources": None, "containerSecurityContext": {"runAsUser": None}}
-        self.assertNotRegex(json.dumps(render(values)["StatefulSet/ringd"]), "ringd.invalid|memory|runAsUser")
+        self.assertNotRegex(json.dumps(render_new(values)["StatefulSet/ringd"]), "ringd.invalid|memory|runAsUser")
 
     def test_rendering_without_secrets_and_hooks_is_repeatable(self) -> None:
         auth = {"createSecrets": False, "client": {"secureTransport": True}}
         values = {"auth": auth, "preUpgradeJob": {"enabled": False}}
-        others = {key: each for key, each in render({}).items() if each["kind"] not in ("Secret", "Job")}
-        self.assertEqual(render(values), others)
+        others = {key: each for key, each in render_new({}).items() if each["kind"] not in ("Secret", "Job")}
+        self.assertEqual(render_new(values), others)
 
     def test_pods_name_no_ids_on_openshift(self) -> None:
         for mode, api, has_ids in (
@@ -234,5 +284,5 @@ class Templates(unittest.TestCase):
             "autoCompactionRetention: 1h": False,
             "extraEnvVars: [{name: ETCD_AUTO_COMPACTION_RETENTION, value: '10'}]": False,
         }.items():
-            notes = run(HELM, "install", "ringd", CHART, "--dry-run=client", "--values=-", stdin=values)
+            notes = run(HELM, "install", "ringd", CHART, WITH_TLS, "--dry-run=client", "--values=-", stdin=values)
             self.assertEqual("WARNING: nothing compacts" in notes, warns, values)

@@ -1,5 +1,6 @@
 """The programs that these tests run, and the chart as helm renders it."""
 
+import base64
 import json
 import os
 import shutil
@@ -22,6 +23,7 @@ RINGCTL = Path(os.environ.get("RINGCTL_BINARY", TARGET / "debug/ringctl")).resol
 HELM = TARGET / "deployment-tools/helm"
 ALL_OPTIONS = Path(__file__).with_name("all-options.yaml")
 NAMESPACE = "test"
+WITH_TLS = "--set=auth.client.secureTransport=true"
 WAIT_SECONDS = 180
 # No kubeconfig, proxy or credential of the machine applies.
 ENVIRONMENT = {"PATH": os.environ["PATH"] + ":/usr/sbin", "HOME": tempfile.gettempdir()}
@@ -75,6 +77,26 @@ def parse(manifests: str) -> dict[str, Json]:
 def render(values: Json, *flags: object, release: str = "ringd", chart: Path = CHART) -> dict[str, Json]:
     command = (HELM, "template", release, chart, "--namespace", NAMESPACE, *flags, "--values=-")
     return parse(run(*command, stdin=json.dumps(values)))
+
+
+def render_new(values: Json, *flags: object, **options: str | Path) -> dict[str, Json]:
+    """With the client TLS that an installation chooses, unless the values or flags set it."""
+    client = (values.get("auth") or {}).get("client") or {}
+    choice = [] if isinstance(client.get("secureTransport"), bool) else [WITH_TLS]
+    return render(values, *choice, *flags, **options)
+
+
+def secret_files(secret: Json) -> dict[str, str]:
+    return {key: base64.b64decode(text).decode() for key, text in secret["data"].items()}
+
+
+def verify(certificate: str, cas: str, host: str) -> None:
+    """Fails unless OpenSSL accepts a server's certificate for this host."""
+    with tempfile.NamedTemporaryFile("w") as file:
+        file.write(cas)
+        file.flush()
+        checks = ("-x509_strict", "-purpose", "sslserver", "-verify_hostname", host)
+        run("openssl", "verify", "-trusted", file.name, *checks, stdin=certificate)
 
 
 def certificate(common_name: str, names: str, ca: Path) -> dict[str, str]:

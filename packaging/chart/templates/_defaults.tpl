@@ -57,6 +57,11 @@ metrics: {serviceMonitor: {interval: 30s}, prometheusRule: {}, dashboard: {addit
 {{- end }}
 {{- end }}
 
+{{/* Empty for `helm template` and `--dry-run=client`, whose lookups find not even an empty list. */}}
+{{- define "ringd.seesCluster" -}}
+{{ if lookup "v1" "Secret" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
 {{/* Client TLS if the values do not set it. An upgrade must not change it, because clients could not follow. */}}
 {{- define "ringd.chooseClientTls" -}}
 {{- $auth := .Values.auth }}
@@ -69,13 +74,12 @@ metrics: {serviceMonitor: {interval: 30s}, prometheusRule: {}, dashboard: {addit
 {{- /* An embedding chart says here what its own client speaks. */}}
 {{- $usesTls = $auth.tls.enabled }}
 {{- else }}
-{{- /* `helm template` calls everything an installation, and finds not even an empty list. What it renders is a new
-release if it has a new peer certificate, which the immutable Secret of an existing release would refuse. */}}
-{{- $hasOwnCertificate := or $auth.peer.existingSecret $auth.peer.issuerRef }}
-{{- $isNew := and $auth.createSecrets $auth.peer.secureTransport (not $hasOwnCertificate) }}
-{{- if or .Release.IsUpgrade (not (or $isNew (lookup "v1" "Secret" .Release.Namespace ""))) }}
-{{- $remedy := "set auth.client.secureTransport to true for a new release, and to false for one that runs without it" }}
-{{- fail (print "the chart cannot see whether this release has client TLS; " $remedy) }}
+{{- /* `helm template` always renders revision 1, which may be applied over any release. A later revision that sees no
+cluster is the dry run of an upgrade, which is never applied. */}}
+{{- $isSafe := ternary .Release.IsInstall (gt .Release.Revision 1) (include "ringd.seesCluster" . | empty | not) }}
+{{- if not $isSafe }}
+{{- fail (print "the chart cannot see whether this release has client TLS; set auth.client.secureTransport to true for a "
+  "new release, and to false for one that runs without it. For the dry run of an installation, use --dry-run=server") }}
 {{- end }}
 {{- end }}
 {{- $_ := set $auth.client "secureTransport" $usesTls }}

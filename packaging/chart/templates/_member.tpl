@@ -40,6 +40,19 @@ also keeps out the other certificates of a shared CA. */}}
 {{- end }}
 {{- end }}
 
+{{/* Takes startFromBackup. */}}
+{{- define "ringd.restoreArgs" -}}
+- {{ .url | default "/backup/ringd" | quote }}
+- --output=/snapshot/backup.db
+- --skip-if-exists=/var/lib/ringd/data/member/wal
+{{- if .identitySecret }}
+- --identity=/etc/ringd/age/identity
+{{- end }}
+{{- range .extraArgs }}
+- {{ quote . }}
+{{- end }}
+{{- end }}
+
 {{/* A third of the volume, which also holds the WAL, the reserve, and a second copy while a snapshot arrives. */}}
 {{- define "ringd.quota" -}}
 {{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}

@@ -53,6 +53,10 @@ labels: {{- include "ringd.labels" (list $ (index . 2) (slice . 3 | first)) | ni
 {{ include "ringd.scheme" (first .).Values.auth.peer }}://{{ last . }}.{{ include "ringd.domain" (first .) }}:2380
 {{- end }}
 
+{{- define "ringd.servicePort" -}}
+{{ .Values.service.port | default .Values.service.ports.client }}
+{{- end }}
+
 {{- define "ringd.endpoints" -}}
 {{- range until (int .Values.replicaCount) }}
 {{- if . }},{{ end }}{{ include "ringd.clientUrl" (list $ (printf "%s-%d" (include "ringd.fullname" $) .)) }}
@@ -72,6 +76,13 @@ labels: {{- include "ringd.labels" (list $ (index . 2) (slice . 3 | first)) | ni
 
 {{- define "ringd.passwordKey" -}}
 {{- with .Values.auth.rbac }}{{ and .existingSecret .existingSecretPasswordKey | default "etcd-root-password" }}{{ end }}
+{{- end }}
+
+{{/* (list $ "client"|"peer") */}}
+{{- define "ringd.tlsSecret" -}}
+{{- $tls := get (first .).Values.auth (last .) }}
+{{- $own := printf "%s-%s-tls%s" (include "ringd.fullname" (first .)) (last .) (ternary "" "-issued" (empty $tls.issuerRef)) }}
+{{- $tls.existingSecret | default $own }}
 {{- end }}
 
 {{/* Each method has its own kind of key. */}}

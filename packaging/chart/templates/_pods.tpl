@@ -75,11 +75,10 @@ securityContext: {{- toYaml $context | nindent 2 }}
 {{/* (list $ "client"|"peer" WITH-KEY). The files have the same names whatever the Secret calls them. */}}
 {{- define "ringd.tlsVolume" -}}
 {{- $side := index . 1 }}
-{{- $tls := get (first .).Values.auth $side }}
-{{- $own := printf "%s-%s-tls%s" (include "ringd.fullname" (first .)) $side (ternary "" "-issued" (empty $tls.issuerRef)) -}}
+{{- $tls := get (first .).Values.auth $side -}}
 - name: {{ $side }}
   secret:
-    secretName: {{ $tls.existingSecret | default $own | quote }}
+    secretName: {{ include "ringd.tlsSecret" (list (first .) $side) | quote }}
     items:
       - {key: {{ and $tls.existingSecret $tls.caFilename | default "ca.crt" | quote }}, path: ca.crt}
       {{- if last . }}

@@ -3,8 +3,12 @@
 {{- $backup := .Values.backup }}
 {{- $tls := .Values.auth.client }}
 {{- $source := .Values.startFromBackup }}
-{{- if $source.enabled }}
 {{- $flags := join " " $backup.extraArgs }}
+{{- $isPlain := not (or $backup.recipients (contains "--recipient" $flags)) }}
+{{- if and $backup.identitySecret $isPlain }}
+{{- fail "backup.identitySecret encrypts nothing, so the backup would be in plain text; set backup.recipients" }}
+{{- end }}
+{{- if $source.enabled }}
 {{- $from := $source.url | default $source.existingClaim | toString | lower | trimAll "/" }}
 {{- $to := $backup.url | default $backup.existingClaim | toString | lower | trimAll "/" }}
 {{- /* The backup pod cannot tell a rehearsal from a real restore. With the same names, even the cluster IDs are equal. */}}
@@ -13,7 +17,7 @@
   "another target, or none for a rehearsal. If it replaces that cluster, add --replaces-timeline=ID to backup.extraArgs, "
   "with the newest timeline of `ringctl backup list`. If its restore is over, set startFromBackup.enabled=false") }}
 {{- end }}
-{{- if and $source.identitySecret (not $backup.recipients) (not (contains "--recipient" $flags)) }}
+{{- if and $source.identitySecret $isPlain }}
 {{- fail "startFromBackup restores an encrypted backup, which this release would back up in plain text; set backup.recipients" }}
 {{- end }}
 {{- end -}}

@@ -1,5 +1,5 @@
 {{- include "ringd.fillEmptyKeys" . -}}
-{{- /* Mistakes that involve several values or the running release. values.schema.json finds the others. */}}
+{{- /* Mistakes that involve several values. values.schema.json finds those in a single one. */}}
 {{- $auth := .Values.auth }}
 {{- $name := include "ringd.fullname" . }}
 
@@ -37,6 +37,24 @@
 {{- if and $auth.client.enableAuthentication (not (or $auth.peer.secureTransport $auth.rbac.create)) }}
 {{- fail "auth.client.enableAuthentication needs auth.peer.secureTransport or auth.rbac.create, or no member can join" }}
 {{- end }}
+{{- if or (gt (len ($auth.rbac.rootPassword | default "")) 72) (contains "\ufeff" ($auth.rbac.rootPassword | default "")) }}
+{{- fail "auth.rbac.rootPassword must have at most 72 bytes, and no BOM" }}
+{{- end }}
+{{- if not (has (int .Values.service.ports.client) (list 2379 (include "ringd.servicePort" . | int))) }}
+{{- fail "service.port differs from service.ports.client; set only one, or both to the same port" }}
+{{- end }}
+{{- range $key, $probe := pick .Values "startupProbe" "livenessProbe" }}
+{{- if and $probe.enabled (gt (int $probe.successThreshold) 1) }}
+{{- fail (printf "Kubernetes requires %s.successThreshold to be 1" $key) }}
+{{- end }}
+{{- end }}
+{{- $settings := dict }}
+{{- range include "ringd.settings" . | fromYamlArray }}{{ $_ := set $settings .name (.value | default "") }}{{ end }}
+{{- $isDuration := get $settings "ETCD_AUTO_COMPACTION_RETENTION" | regexMatch "[1-9].*[smh]$" }}
+{{- if and $isDuration (eq (get $settings "ETCD_AUTO_COMPACTION_MODE") "revision") }}
+{{- fail (print "autoCompactionMode revision takes a duration's nanoseconds for revisions, and would never compact; set "
+  "autoCompactionRetention to a number of revisions, or the mode to periodic") }}
+{{- end }}
 {{- range $key, $backup := pick .Values "backup" "startFromBackup" }}
 {{- if and $backup.enabled (eq (empty $backup.url) (empty $backup.existingClaim)) }}
 {{- fail (printf "set either %s.url or %s.existingClaim" $key $key) }}
@@ -50,7 +68,7 @@
 {{- fail "startFromSnapshot needs existingClaim and snapshotFilename" }}
 {{- end }}
 {{- end }}
-{{- $reserved := list "ETCD_DATA_DIR" "ETCD_INITIAL_CLUSTER" "ETCD_CONFIG_FILE" "ETCD_FORCE_NEW_CLUSTER" "ETCD_ROOT_PASSWORD" }}
+{{- $reserved := list "ETCD_DATA_DIR" "ETCD_INITIAL_CLUSTER" "ETCD_CONFIG_FILE" "ETCD_FORCE_NEW_CLUSTER" "ETCD_ROOT_PASSWORD" "POD_NAME" }}
 {{- range include "ringd.args" . | fromYamlArray }}
 {{- $reserved = append $reserved (splitList "=" . | first | replace "--" "ETCD_" | replace "-" "_" | upper) }}
 {{- end }}
@@ -58,40 +76,4 @@
 {{- if has .name $reserved }}
 {{- fail (printf "extraEnvVars must not set %s, which conflicts with the chart's own settings" .name) }}
 {{- end }}
-{{- end }}
-
-{{- if $auth.rbac.create }}
-{{- with (lookup "v1" "Secret" .Release.Namespace (include "ringd.passwordSecret" .)).data }}
-{{- $password := get . (include "ringd.passwordKey" $) | b64dec }}
-{{- if not (regexMatch "^[^\r\n\ufeff]+$" $password) }}
-{{- fail (printf "the Secret's key %s must hold a password without a line end or BOM" (include "ringd.passwordKey" $)) }}
-{{- end }}
-{{- if and $auth.rbac.rootPassword (ne $auth.rbac.rootPassword $password) }}
-{{- fail "auth.rbac.rootPassword cannot change root's password; use `ringctl user passwd` and auth.rbac.existingSecret" }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $wasOpen := not (toJson .spec.template | regexMatch "(?i)root.password") }}
-{{- if and $wasOpen $auth.rbac.create (not $auth.rbac.existingSecret) }}
-{{- fail "auth.rbac.create cannot close an open cluster without auth.rbac.existingSecret, whose password its clients need" }}
-{{- end }}
-{{- end }}
-{{- if and $auth.rbac.create (not (or $auth.rbac.rootPassword $auth.rbac.existingSecret (lookup "v1" "Secret" .Release.Namespace $name))) }}
-{{- range until (ternary (int .Values.replicaCount) 0 .Values.persistence.enabled) }}
-{{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)).metadata }}
-{{- /* A claim that was provisioned ahead lacks the StatefulSet's labels. */}}
-{{- if eq (dig "labels" "app.kubernetes.io/component" "" ($claim | default dict)) "member" }}
-{{- $remedy := "give its root password, or a new one if it was open, as auth.rbac.rootPassword or existingSecret" }}
-{{- fail (printf "a generated password would not fit the cluster on the claim %s; %s" $claim.name $remedy) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- $members := (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members")).data }}
-{{- if $members }}
-{{- if not (contains (include "ringd.peerUrl" (list . (print $name "-0"))) (get $members "initial-cluster")) }}
-{{- fail "auth.peer.secureTransport and clusterDomain cannot change: the cluster stores its members' peer URLs" }}
-{{- end }}
-{{- else if and .Release.IsUpgrade (lookup "v1" "Service" .Release.Namespace (print $name "-headless")) }}
-{{- fail (printf "%s has no ConfigMap %s-members, so another chart made it; see docs/start/helm.md#move-from-bitnamis-etcd-chart" $name $name) }}
 {{- end }}

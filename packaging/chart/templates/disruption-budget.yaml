@@ -4,7 +4,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "ringd.metadata" (list . "" "member") | nindent 2 }}
 spec:
-  {{- if .Values.pdb.minAvailable }}
+  {{- if dig "minAvailable" "" .Values.pdb | toString }}
   minAvailable: {{ .Values.pdb.minAvailable }}
   {{- else }}
   maxUnavailable: {{ toString .Values.pdb.maxUnavailable | default "1" }}

@@ -40,7 +40,11 @@ data: {{- $live.data | default (last .) | toYaml | nindent 2 }}
 {{- $short := print . "." $.Release.Namespace }}
 {{- $hosts = concat $hosts (list . $short (print $short ".svc") (print $short ".svc." $.Values.clusterDomain)) }}
 {{- end }}
-{{- $hosts = concat $hosts (list "localhost") $tls.extraDnsNames }}
+{{- $domain := printf "*.%s-headless.%s" $name $.Release.Namespace }}
+{{- $hosts = concat $hosts (list $domain (print $domain ".svc")) }}
+{{- /* Most TLS libraries accept no wildcard before a single label, so this names every pod that replicaCount allows. */}}
+{{- range until 9 }}{{ $hosts = append $hosts (printf "%s-%d.%s-headless" $name . $name) }}{{ end }}
+{{- $hosts = concat $hosts (list "localhost") $tls.extraDnsNames | uniq }}
 {{- end }}
 {{- if $tls.issuerRef }}
 ---

@@ -10,7 +10,7 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "ringd.selector" (list . "member") | nindent 4 }}
   ports:
-    - {name: client, port: {{ .Values.service.port | default .Values.service.ports.client }}, targetPort: client}
+    - {name: client, port: {{ include "ringd.servicePort" . }}, targetPort: client}
 ---
 apiVersion: v1
 kind: Service

@@ -53,16 +53,7 @@ spec:
         - name: restore
           {{- include "ringd.container" (list $ .resources false) | nindent 10 }}
           command: [ringctl, backup, restore]
-          args:
-            - {{ .url | default "/backup/ringd" | quote }}
-            - --output=/snapshot/backup.db
-            - --skip-if-exists=/var/lib/ringd/data/member/wal
-            {{- if .identitySecret }}
-            - --identity=/etc/ringd/age/identity
-            {{- end }}
-            {{- range .extraArgs }}
-            - {{ quote . }}
-            {{- end }}
+          args: {{- include "ringd.restoreArgs" . | nindent 12 }}
           env:
             - {name: TMPDIR, value: /snapshot}
             {{- include "ringd.backupEnv" . | indent 12 }}
