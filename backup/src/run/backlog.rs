@@ -62,7 +62,7 @@ impl Backlog {
     }
 
     /// Keeps only what the keys at its revision need.
-    pub(super) fn without_changes(self) -> Backlog {
+    pub(crate) fn without_changes(self) -> Backlog {
         Backlog { bytes_max: 0, ..self }
     }
 

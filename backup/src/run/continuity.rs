@@ -147,7 +147,7 @@ pub(crate) async fn compare_keys(
 ///
 /// If that revision is compacted meanwhile, the remaining pages are read as they are now, and the backlog supplies the
 /// versions that have been replaced.
-pub(super) async fn read_keys(
+pub(crate) async fn read_keys(
     member: &dyn Member,
     backlog: &Backlog,
     prefixes: &[Bytes],

@@ -2,12 +2,14 @@
 
 use super::outbox::digest_with;
 use crate::format::record::BucketRow;
-use crate::run::cluster::{Database, Rows};
+use crate::run::cluster::{Database, Member, Rows};
+use crate::run::connection::Connection;
 use crate::run::progress::StepProgress;
 use crate::run::snapshot::invalid;
-use crate::{Result, blocking};
+use crate::{Error, Result, blocking};
 use bytes::Bytes;
-use ringd_client::proto::admin::{AccountSet, ReplicatedChanges, ReplicatedRecord};
+use ringd_client::Code;
+use ringd_client::proto::admin::{AccountSet, AccountsExportRequest, ReplicatedChanges, ReplicatedRecord};
 use ringd_proto::depth::decode;
 use ringd_proto::schema::HasSchema;
 use ringd_proto::{leasepb, ringdpb};
@@ -55,6 +57,22 @@ fn revision_of(bytes: &[u8]) -> Result<(Revision, bool)> {
 
 fn fields_of(row: &BucketRow) -> Result<KeyValueView<'_>> {
     KeyValueView::decode(&row.value).ok_or_else(|| invalid("it has an invalid record"))
+}
+
+/// A member's users and roles. etcd returns the password hashes only in a snapshot.
+pub(super) async fn read_accounts(
+    member: &dyn Member,
+    client: &impl Connection,
+    has_had_users: bool,
+) -> Result<AccountSet> {
+    let accounts = match client.call(AccountsExportRequest::default()).await {
+        Err(error) if error.code() == Code::Unimplemented && !has_had_users => Some(AccountSet::default()),
+        Err(error) if error.code() == Code::Unimplemented => {
+            Some(SnapshotMetadata::read(&member.snapshot().await?.await?).await?.accounts)
+        }
+        response => response?.accounts,
+    };
+    accounts.ok_or_else(|| Error::Cluster("a response has no users".to_string()))
 }
 
 impl SnapshotMetadata {

@@ -18,7 +18,7 @@ mod switchover;
 
 pub use crate::run::fences::alarm_fences;
 pub use clusters::{Clusters, RoleStatus};
-pub use protection::protect;
+pub use protection::{protect, replace_provisional_root};
 pub use switchover::{FenceKind, Switchover, SwitchoverOptions, SwitchoverOutcome, SwitchoverStep, promote, unfence};
 
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};

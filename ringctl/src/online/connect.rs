@@ -197,6 +197,15 @@ impl Connector {
         Ok(builder.connect_lazy()?)
     }
 
+    /// A client with this password of `root` in place of the given credentials, or an anonymous one.
+    pub(crate) fn root_client(&self, password: Option<String>) -> Result<Client> {
+        let builder = match password {
+            Some(password) => self.builder()?.user("root", password),
+            None => self.builder()?,
+        };
+        Ok(builder.connect_lazy()?)
+    }
+
     fn builder(&self) -> Result<ClientBuilder> {
         if let Some(endpoint) = self.endpoints.iter().find(|endpoint| self.would_expose(endpoint)) {
             return Err(Failure::bad_arguments(format!(

@@ -1,17 +1,15 @@
 //! Polls the source for its revision, users, leases and compactions.
 
 use super::Replicator;
-use crate::format::BackedUpAuthStatus;
+use crate::Result;
 use crate::limits::{POLL_INTERVAL, STANDBY_POLL_INTERVAL};
 use crate::run::cluster::Member;
 use crate::run::connection::Connection;
 use crate::run::journal::Interruption;
 use crate::run::reader::poll;
-use crate::standby::copy::SnapshotMetadata;
-use crate::{Error, Result};
+use crate::standby::copy::read_accounts;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringd_client::Code;
-use ringd_client::proto::admin::{AccountsExportRequest, ReplicatedChanges};
+use ringd_client::proto::admin::ReplicatedChanges;
 use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep_until};
@@ -46,7 +44,10 @@ impl<C: Connection> Replicator<'_, C> {
             self.begun_round.set(round);
             let first = poll(member, compact_revision).await?;
             if auth != Some(first.auth) {
-                self.copy_accounts(member, client, first.auth).await?;
+                self.outbox.push(&ReplicatedChanges {
+                    accounts: vec![read_accounts(member, client, first.auth.has_had_users()).await?],
+                    ..Default::default()
+                })?;
                 auth = Some(first.auth);
             }
             self.copy_rules(client).await?;
@@ -106,21 +107,6 @@ impl<C: Connection> Replicator<'_, C> {
             }
         }
         Ok(())
-    }
-
-    /// Queues the member's users and roles. etcd returns the password hashes only in a snapshot.
-    async fn copy_accounts(&self, member: &dyn Member, client: &C, auth: BackedUpAuthStatus) -> Result<()> {
-        let accounts = match client.call(AccountsExportRequest::default()).await {
-            Err(error) if error.code() == Code::Unimplemented && !auth.has_had_users() => Some(Default::default()),
-            Err(error) if error.code() == Code::Unimplemented => {
-                Some(SnapshotMetadata::read(&member.snapshot().await?.await?).await?.accounts)
-            }
-            response => response?.accounts,
-        };
-        self.outbox.push(&ReplicatedChanges {
-            accounts: vec![accounts.ok_or_else(|| Error::Cluster("a response has no users".to_string()))?],
-            ..Default::default()
-        })
     }
 }
 

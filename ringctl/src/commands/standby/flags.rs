@@ -32,10 +32,12 @@ pub(crate) struct DestinationFlags {
 }
 
 impl DestinationFlags {
-    /// Creates the clients of a service, which connect when they are first used.
-    pub(super) fn lazy_clusters(&self, invocation: &Invocation) -> Result<Clusters> {
+    /// Creates the clients of a service, which connect when they are first used. Also returns the
+    /// destination's connector.
+    pub(super) fn lazy_clusters(&self, invocation: &Invocation) -> Result<(Clusters, Connector)> {
         let [source, destination] = self.connectors(invocation)?;
-        Ok(self.clusters_of(source.connect_lazily()?, destination.connect_lazily()?))
+        let clusters = self.clusters_of(source.connect_lazily()?, destination.connect_lazily()?);
+        Ok((clusters, destination))
     }
 
     /// Like [`Self::lazy_clusters`], but fails if TLS keeps the command from a cluster.

@@ -48,7 +48,7 @@ impl Promote {
             (None, Some(fence)) => fence.destination_id,
             (None, None) if !standby::alarm_fences(&client).await?.is_empty() => {
                 return Err(Failure::error(
-                    "the cluster is fenced by an alarm; `alarm disarm` opens it",
+                    "the cluster is fenced by an alarm; `alarm disarm CORRUPT` opens it",
                 ));
             }
             (None, None) => {

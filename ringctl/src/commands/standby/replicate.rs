@@ -40,7 +40,7 @@ impl Replicate {
             );
         }
         let prefixes = flags::prefixes(&self.prefix)?;
-        let clusters = self.destination.lazy_clusters(invocation)?;
+        let (clusters, destination) = self.destination.lazy_clusters(invocation)?;
         log::enable(tracing::Level::INFO);
         let mut signals = StopSignals::install()?;
         let replicate = async {
@@ -48,6 +48,8 @@ impl Replicate {
                 standby::protect(&clusters, None, false).await;
                 return Err(failure);
             }
+            let connect = |password| destination.root_client(password).ok();
+            standby::replace_provisional_root(&clusters, &prefixes, connect).await;
             Ok(standby::replicate(&clusters, &prefixes, self.listen_metrics).await?)
         };
         tokio::select! {
@@ -79,7 +81,7 @@ fn print_status(status: &RoleStatus, alarm_fences: &[u64]) -> Result {
     }
     for id in alarm_fences.iter().copied().map(ClusterIdPrefix::of) {
         terminal::write_line(format!(
-            "Fenced for cluster {id} by an alarm, which `alarm disarm` removes"
+            "Fenced for cluster {id} by an alarm, which `alarm disarm CORRUPT` removes"
         ))?;
     }
     status.state.fences.iter().try_for_each(|fence| {

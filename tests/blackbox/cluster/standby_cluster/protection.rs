@@ -55,6 +55,33 @@ fn standby_of_etcd_is_protected_whether_or_not_it_has_the_root_user() {
 }
 
 #[test]
+fn standby_that_lacks_the_root_user_opens_only_to_the_root_of_its_source() {
+    for (program, flags) in [(Program::Reference, ""), (Program::Ringd, "--prefix=sec")] {
+        let (source, standby) = pair(program);
+        put(&source, "secret", "value");
+        put(&source, "unrelated", "value");
+        drop(Replicator::synced(&source, &standby, flags));
+        add_root(&source);
+        call(&source, AuthEnableRequest {});
+        Replicator::start(&source, &standby, flags).assert_exits(1, "before its root user was copied");
+        assert_protected(&standby);
+
+        let other = start(Program::Ringd, "other", &[]);
+        put(&other, "secret", "other");
+        put(&other, "unrelated", "value");
+        add_root(&other);
+        call(&other, AuthEnableRequest {});
+        let flags = format!("{flags} {ROOT}");
+        Replicator::start(&other, &standby, &flags).assert_exits(1, "the destination refuses the credentials");
+
+        assert_succeeds(run(&source, &format!("put secret later {ROOT}")));
+        let _resumed = Replicator::synced(&source, &standby, &flags);
+        assert!(control(&standby, &format!("get secret {ROOT}")).contains("later"));
+        assert_protected(&standby);
+    }
+}
+
+#[test]
 fn replicator_that_starts_too_late_protects_only_the_standby_of_its_source() {
     let ((source, standby), other) = (pair(Program::Ringd), start(Program::Ringd, "other", &[]));
     add_root(&source);
