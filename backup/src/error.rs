@@ -1,6 +1,5 @@
 //! The errors of backups, restores and reverts.
 
-use crate::Moment;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -31,13 +30,9 @@ pub enum Error {
     /// The requested revision or time is not in the backup.
     #[error("{0}")]
     NotRestorable(String),
-    /// Before the requested moment there was a change of users or roles that only a later full backup can have.
-    #[error(
-        "users or roles changed after the last full backup before this moment, so deleted users or permissions could \
-         return; the last moment that can be restored whole is {last_whole}; restore that revision with \
-         --to-revision, or pass --allow-stale-users"
-    )]
-    StaleUsers { last_whole: Moment },
+    /// The backup has the keys of the requested moment, but not its leases, users, roles or quotas.
+    #[error("{0}")]
+    NotWhole(String),
     #[error("another `ringctl backup run` took over the backup at {0}; run only one for each backup URL")]
     Superseded(String),
     /// A cluster is in a state that does not allow the command.

@@ -32,6 +32,7 @@ mod watch;
 
 pub use error::{Error, Result};
 pub use format::encryption::{Identities, Recipients};
+pub use format::name::Lack;
 pub use secret::hide_private_keys;
 pub use selection::KeySelection;
 pub use target::{BackupTarget, BucketOptions};

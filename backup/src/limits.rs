@@ -19,6 +19,12 @@ pub(crate) const QUEUE_SEGMENTS: usize = 4096;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// If a member does not respond within this time, the backup switches to the next endpoint.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A longer time between two polls is an interruption, within which the times of changes are unknown.
+pub(crate) const POLL_SPACING_MAX: Duration = Duration::from_secs(3);
+/// The most polls that the watch may have to catch up with. Beyond that they count as an interruption.
+pub(crate) const PENDING_POLLS_MAX: usize = 4096;
+/// The most leases of etcd that are looked up at once, to compare them after an interruption and in a proof.
+pub(crate) const COMPARED_LEASES_MAX: usize = 1000;
 /// A watch or snapshot stream is reopened if data is expected on it but none arrives for this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -26,7 +32,9 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const TARGET_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failed full backup doubles up to this, because each attempt loads a member.
 pub(crate) const FULL_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-/// The longest interval between two listings of the backup target, which find gaps and expired objects.
+/// The most objects in a page of a listing.
+pub(crate) const PAGE_OBJECTS: usize = 50_000;
+/// The longest interval between two listings of the newest objects, which find missing ones.
 pub(crate) const INSPECTION_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// The most keys in one page of those that are compared with a backup.
@@ -36,6 +44,8 @@ pub(crate) const BACKLOG_BYTES: usize = 64 << 20;
 /// A larger difference between the progress of the wall clock and of the monotonic clock is a clock step.
 pub(crate) const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
 
+/// The most objects that every store returns in a page of a listing.
+pub(crate) const BUCKET_PAGE_OBJECTS_MAX: usize = 1000;
 /// The longest listing, error or response to an upload. A page of a listing has 1 000 keys of at most 1 KiB.
 pub(crate) const BUCKET_DOCUMENT_BYTES_MAX: usize = 64 << 20;
 /// The wait for the response to an upload doubles after each timeout, at most this often.

@@ -11,7 +11,7 @@ pub(crate) enum Safeguard {
     SameTail,
     /// A restore places a metadata change by its revision, and not by when it was polled.
     ChangeRevisions,
-    /// A change of users that a member no longer has in its log makes the following moments not whole.
+    /// Metadata changes that a member no longer has in its log leave a gap.
     MissedChanges,
     /// A compaction while the keys are read does not fail their comparison.
     Backlog,
@@ -23,8 +23,12 @@ pub(crate) enum Safeguard {
     TimelineRetention,
     /// The age metric stops at a change of users that no full backup has.
     WholeAge,
-    /// A restore refuses users that are out of date.
+    /// A restore refuses a moment whose metadata is unknown.
     WholeRestore,
+    /// A time at which the backup was not following the cluster is refused.
+    TimeGaps,
+    /// Only the revisions up to the last poll count as whole.
+    PolledRevisions,
     /// A fence names one standby, even if another has the same cluster ID.
     UniqueFences,
     /// Each switchover raises an alarm of its own, which no earlier undo can disarm.

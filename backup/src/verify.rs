@@ -1,10 +1,10 @@
 //! Reads every object of a backup timeline, so that its restorable ranges reflect contents as well as object names.
 
-use crate::catalog::BackupTimeline;
+use crate::catalog::{BackupTimeline, Extent};
 use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::restore::segment::read_segment;
-use crate::{BackupTarget, Error, Identities, Result, catalog};
+use crate::{BackupTarget, Error, Identities, Result};
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
@@ -66,9 +66,8 @@ fn damage(result: Result<()>) -> Result<Option<Error>> {
 
 /// Forgets the backup objects that retention has removed since they were listed; they do not count as damage.
 async fn forget_expired(target: &BackupTarget, timeline: &mut BackupTimeline) -> Result<()> {
-    let current = catalog::load_any(target).await?;
-    let current = current.iter().find(|other| other.id == timeline.id);
-    if let Some(oldest) = current.and_then(|current| current.fulls.first()).map(|full| full.name)
+    let current = BackupTimeline::load(target, &timeline.id, Extent::All).await?;
+    if let Some(oldest) = current.fulls.first().map(|full| full.name)
         && timeline.fulls.iter().any(|full| full.name == oldest)
     {
         timeline.fulls.retain(|full| full.name >= oldest);

@@ -1,13 +1,19 @@
 //! The timelines (unbroken cluster histories) in a backup target, and the points in time that they can restore.
 //!
 //! A timeline is a history without jumps: one cluster, every revision. A chain is a full backup and the segments that
-//! follow it without a gap. Only object names and each timeline's newest head, which records where it ends, are read
+//! follow it, with none missing. Only object names and each timeline's newest head, which records where it ends, are read
 //! here; [`crate::verify`] reads the contents.
 
+mod gaps;
+pub(crate) mod listing;
 pub(crate) mod periods;
 #[cfg(test)]
 mod tests;
-pub(crate) mod users;
+mod users;
+
+pub use gaps::Gap;
+pub(crate) use listing::Extent;
+pub use listing::load;
 
 use crate::format::name::{self, FullBackupName, HeadName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
@@ -16,7 +22,7 @@ use crate::{BackupTarget, Error, Moment, Result, Timestamp};
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
-/// A range of points in the cluster's history that can all be restored.
+/// A range of moments that can all be restored, apart from its [`Gap`]s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorableSpan {
     pub first: Moment,
@@ -38,8 +44,11 @@ pub struct BackupTimeline {
     pub id: String,
     /// The content of the newest head.
     pub(crate) head: Option<BackupHeadMetadata>,
-    /// The heads, oldest first.
-    pub(crate) heads: Vec<HeadName>,
+    /// `None` in format 1.
+    pub(crate) head_name: Option<HeadName>,
+    /// Which of the objects are in `fulls` and `segments`.
+    pub(crate) extent: Extent,
+    pub(crate) advice_on_deletions: &'static str,
     /// The full backups, in name order.
     pub(crate) fulls: Vec<ListedBackupFile<FullBackupName>>,
     /// The segments, in name order. Two can have the same sequence number, after another backup process took over.
@@ -52,6 +61,8 @@ pub(crate) struct BackupChain {
     pub full: ListedBackupFile<FullBackupName>,
     pub segments: Vec<ListedBackupFile<SegmentName>>,
     pub last: Moment,
+    /// The revision of the last poll. Later revisions have only their keys.
+    pub polled: i64,
     /// A sequence number in the clock period of `last.time`.
     pub last_sequence: u64,
     pub gap: Option<String>,
@@ -67,29 +78,6 @@ struct ChainEnd {
     period_start: u64,
 }
 
-/// Reads the timelines (unbroken cluster histories) of a backup target, oldest first. Fails if there are none.
-pub async fn load(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
-    let timelines = load_any(target).await?;
-    match timelines.is_empty() {
-        true => Err(Error::NotRestorable(format!("{} has no backup", target.url()))),
-        false => Ok(timelines),
-    }
-}
-
-pub(crate) async fn load_any(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
-    let mut ids = target.folders().await?;
-    ids.retain(|id| name::timeline_number(id).is_some());
-    ids.sort_by_key(|id| (name::timeline_number(id), id.clone()));
-    let mut timelines = Vec::new();
-    for id in ids {
-        let timeline = BackupTimeline::load(target, id).await?;
-        if timeline.head.is_some() || timeline.size() > 0 || !timeline.damaged.is_empty() {
-            timelines.push(timeline);
-        }
-    }
-    Ok(timelines)
-}
-
 /// The end of the newest timeline that has recorded one.
 pub(crate) fn newest_position(timelines: &[BackupTimeline]) -> Option<&BackupPosition> {
     let head = timelines.iter().rev().find_map(|timeline| timeline.head.as_ref());
@@ -97,58 +85,6 @@ pub(crate) fn newest_position(timelines: &[BackupTimeline]) -> Option<&BackupPos
 }
 
 impl BackupTimeline {
-    async fn load(target: &BackupTarget, id: String) -> Result<BackupTimeline> {
-        let mut timeline = BackupTimeline {
-            id,
-            ..Default::default()
-        };
-        // The head is read before the listing, because all that it refers to was written earlier.
-        if let Err(error) = timeline.load_head(target).await {
-            timeline.mark_damaged(error)?;
-        }
-        for (path, size) in target.list(&timeline.id).await? {
-            if let Some(name) = SegmentName::parse(&timeline.id, &path) {
-                timeline.segments.push(ListedBackupFile { name, size });
-            } else if let Some(name) = FullBackupName::parse(&timeline.id, &path) {
-                timeline.fulls.push(ListedBackupFile { name, size });
-            }
-        }
-        timeline.fulls.sort_by_key(|full| full.name);
-        timeline.segments.sort_by_key(|segment| segment.name);
-        timeline.drop_unsettled_segments();
-        Ok(timeline)
-    }
-
-    /// A head that vanishes after its listing has been removed for a newer one.
-    async fn load_head(&mut self, target: &BackupTarget) -> Result<()> {
-        let mut missing = None;
-        loop {
-            let listing = target.list(&name::heads(&self.id)).await?;
-            self.heads = (listing.iter().filter_map(|(path, _)| HeadName::parse(&self.id, path))).collect();
-            self.heads.sort();
-            let newest = self.heads.last();
-            let path = newest.map_or_else(|| name::format_1_head(&self.id), |name| name.path(&self.id));
-            if missing.as_ref() == Some(&path) {
-                return Ok(());
-            }
-            self.head = BackupFileReader::read_small(target, &path).await?;
-            if self.head.is_some() {
-                return Ok(());
-            }
-            missing = Some(path);
-        }
-    }
-
-    /// Ignores a false gap: a listing can miss a segment that is written concurrently, yet show the next segment.
-    fn drop_unsettled_segments(&mut self) {
-        let Some(head) = &self.head else { return };
-        let mut next = head.position.next_sequence;
-        self.segments.retain(|segment| {
-            next += u64::from(segment.name.sequence == next);
-            segment.name.sequence < next
-        });
-    }
-
     /// Records the object of an [`Error::Damaged`], so that no restore uses it. Returns any other error.
     pub(crate) fn mark_damaged(&mut self, error: Error) -> Result<()> {
         match &error {
@@ -191,8 +127,12 @@ impl BackupTimeline {
 
     /// The oldest full backup. If all are missing, it is the one that the head names.
     pub(crate) fn first_full(&self) -> Option<FullBackupName> {
-        let named = || FullBackupName::parse(&self.id, self.head.as_ref()?.full.as_ref()?);
-        self.fulls.first().map(|full| full.name).or_else(named)
+        self.fulls.first().map(|full| full.name).or_else(|| self.full_of_head())
+    }
+
+    /// The full backup that was the newest when the head was written.
+    pub(crate) fn full_of_head(&self) -> Option<FullBackupName> {
+        FullBackupName::parse(&self.id, self.head.as_ref()?.full.as_ref()?)
     }
 
     /// The total size in bytes of this timeline's backup objects.
@@ -269,8 +209,10 @@ impl BackupTimeline {
         if let Some(head) = self.head.as_ref().filter(|_| gap.is_none()) {
             end.add_time(head.position.next_sequence, head.position.synced);
         }
+        let polls = segments.iter().map(|segment| segment.name.polled());
         BackupChain {
             full,
+            polled: polls.fold(full.name.revision, i64::max),
             segments,
             last: end.moment,
             last_sequence: end.time_sequence,
@@ -299,16 +241,17 @@ impl BackupTimeline {
         let mut spans: Vec<RestorableSpan> = Vec::new();
         for chain in self.chains() {
             let first = chain.full.name.moment();
+            let last = chain.last_poll();
             match spans.last_mut() {
                 Some(span) if span.gap.is_none() || first <= span.last => {
                     span.full_backups += 1;
-                    if chain.last >= span.last || chain.gap.is_none() {
-                        (span.last, span.gap) = (chain.last, chain.gap);
+                    if last >= span.last || chain.gap.is_none() {
+                        (span.last, span.gap) = (last, chain.gap);
                     }
                 }
                 _ => spans.push(RestorableSpan {
                     first,
-                    last: chain.last,
+                    last,
                     full_backups: 1,
                     gap: chain.gap,
                 }),
@@ -340,7 +283,19 @@ impl BackupTimeline {
                 problems.push(problem);
             }
         }
+        if let Some(problem) = problems.last_mut() {
+            problem.push_str(self.advice_on_deletions);
+        }
         problems
+    }
+}
+
+impl BackupChain {
+    pub(crate) fn last_poll(&self) -> Moment {
+        Moment {
+            revision: self.polled,
+            time: self.last.time,
+        }
     }
 }
 

@@ -13,6 +13,8 @@ fn segment(sequence: u64) -> ListedBackupFile<SegmentName> {
         compact_revision: after / 20 * 20,
         synced: Timestamp(after + 10),
         sealed: Timestamp(after + 10),
+        polled: Some(after + 10),
+        gap: None,
     };
     ListedBackupFile { name, size: 1 }
 }
@@ -39,14 +41,13 @@ fn timeline(fulls: &[i64], missing: &[u64]) -> BackupTimeline {
             is_fenced: false,
             proof: None,
         }),
-        heads: Vec::new(),
         fulls: fulls
             .iter()
             .map(full)
             .map(|name| ListedBackupFile { name, size: 1 })
             .collect(),
         segments: (0..10).filter(|n| !missing.contains(n)).map(segment).collect(),
-        damaged: BTreeMap::new(),
+        ..Default::default()
     }
 }
 
@@ -85,6 +86,7 @@ fn overlapping_segment_of_a_second_writer_is_not_a_gap() {
     let mut timeline = timeline(&[5], &[]);
     let mut shorter = segment(4);
     shorter.name.last -= 3;
+    shorter.name.polled = Some(shorter.name.last);
     timeline.segments.insert(4, shorter);
     assert_eq!(ranges(&timeline), [(5, 100, 500)]);
     timeline

@@ -1,31 +1,26 @@
-//! Finds where a full backup and its segments stop having the cluster's users and roles.
+//! Finds the change of users or roles in segments of formats 1 and 2, whose names do not show gaps.
 //!
-//! Segments lack the passwords that etcd withholds, and the changes that the backup has missed. Each segment's header
-//! counts those changes so far, which shows if one came after the full backup.
+//! Each segment's header counts the changes so far that only a full backup can have, which shows if one came after the
+//! full backup.
 
-use super::{BackupTimeline, ListedBackupFile};
+use super::{Gap, ListedBackupFile};
 use crate::format::BackupPosition;
-use crate::format::name::{FullBackupName, SegmentName};
+use crate::format::name::{FullBackupName, Lack, SegmentName};
 use crate::format::object::BackupFileReader;
-use crate::{BackupTarget, Moment, Result};
+use crate::{BackupTarget, Result};
 
-impl BackupTimeline {
-    /// If users or roles changed after the newest full backup, the last moment before that.
-    pub async fn last_moment_with_users(&self, target: &BackupTarget) -> Result<Option<Moment>> {
-        match self.chains().next_back() {
-            Some(chain) => last_whole_moment(target, &self.id, chain.full, &chain.segments).await,
-            None => Ok(None),
-        }
-    }
-}
-
-/// The last moment before users or roles changed, if they did in `segments`, which follow `full`.
-pub(crate) async fn last_whole_moment(
+/// The gap from the first change of users or roles in `segments`, which follow `full`.
+pub(super) async fn find_gap(
     target: &BackupTarget,
     timeline: &str,
     full: ListedBackupFile<FullBackupName>,
     segments: &[ListedBackupFile<SegmentName>],
-) -> Result<Option<Moment>> {
+) -> Result<Option<Gap>> {
+    let count = segments
+        .iter()
+        .take_while(|segment| segment.name.polled.is_none())
+        .count();
+    let segments = &segments[..count];
     let Some(last) = segments.last() else { return Ok(None) };
     let included = full.metadata(target, timeline).await?.auth_changes;
     let is_changed = async |segment: &ListedBackupFile<SegmentName>| -> Result<bool> {
@@ -49,5 +44,10 @@ pub(crate) async fn last_whole_moment(
     segments[..=first_changed]
         .iter()
         .for_each(|segment| end.add_segment(&segment.name));
-    Ok(Some(end.moment))
+    Ok(Some(Gap {
+        after: end.moment,
+        until: None,
+        lack: Lack::Users,
+        sequence: segments[first_changed].name.sequence,
+    }))
 }

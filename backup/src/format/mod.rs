@@ -21,14 +21,19 @@ pub(crate) struct BackupPosition {
     pub keys: Option<String>,
     /// The auth status at the last poll. Early backups have none.
     pub auth: Option<BackedUpAuthStatus>,
-    /// Counts the changes of users, roles or quotas that the segments do not show exactly. A restore from a full backup
-    /// with a lower count is not whole.
+    /// Counts the changes of users or roles that only a full backup shows. A restore from a full backup with a lower
+    /// count is not whole.
     #[serde(default)]
     pub auth_changes: u64,
     /// The index and request ID of the witness up to which the segments have ringd's metadata changes.
     pub last_witness: Option<(u64, u64)>,
     /// The digests of the users, roles and quotas, if ringd has reported them.
     pub rows: Option<rows::RowDigests>,
+    /// The digest of etcd's leases, if the segments have all of them.
+    pub leases: Option<u64>,
+    /// The revision of the poll at `synced`. The metadata of later revisions is not known yet. 0 before format 3.
+    #[serde(default)]
+    pub polled: i64,
     pub compact_revision: i64,
     /// The time up to which the backup is complete: no revision above `revision` was committed before it.
     pub synced: Timestamp,

@@ -15,7 +15,7 @@
 //!
 //! A position has `cluster_id`, `raft_term`, `revision`, `compact_revision`, `synced`, `next_sequence`, `recipients`,
 //! `keys`\*, `auth`\*, `auth_changes`\*, `runtime`\* and `origin`\*. In 0.1.0 it has a `witness`, which is ignored.
-//! Format 2 adds `last_witness` and `rows`.
+//! Format 2 adds `last_witness` and `rows`, and format 3 `polled` and `leases`.
 //!
 //! * `recipients`: the first 8 bytes of the SHA-256 of the sorted, concatenated public keys, in hexadecimal; or null.
 //! * `keys`: the digest of all keys at `revision`, as 16 hexadecimal digits: the sum modulo 2⁶⁴ of one u64 for each
@@ -24,8 +24,10 @@
 //! * `users`: the first 16 bytes of the SHA-256 of the public keys, followed by the length (u64) and bytes of the
 //!   bucket, key and value of each row of `authRoles` and `authUsers`, in hexadecimal.
 //! * `auth`: `auth_enabled` and `auth_revision` at the last poll.
-//! * `auth_changes`: how often users, roles or quotas may have changed in a way that the segments do not show exactly.
-//!   Each increase has a segment without blocks, whose `SYNCED` is the last poll before the change.
+//! * `auth_changes`: how often users or roles may have changed in a way that only a full backup shows. Each increase
+//!   has a segment without blocks, whose `SYNCED` is the last poll before the change.
+//! * `polled`: as in a segment's name.
+//! * `leases`: the sum of one checksum for each of etcd's leases, of its ID and TTL (each i64); or null if unknown.
 //! * `last_witness`: the index and request ID of the log entry up to which a ringd has reported metadata changes.
 //! * `rows`: the digests of the `accounts` and the `quotas`, computed like `users`. Null unless a ringd reported them.
 //! * `runtime`: for how many microseconds backup processes have run on the target, by their monotonic clocks.
@@ -61,7 +63,7 @@ use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 8] = b"ringdbak";
 /// The version that is written. Every earlier one is read.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 /// The length of an object's signature: the magic number, the format version and their checksum.
 const SIGNATURE_BYTES: usize = 16;
 
@@ -306,9 +308,9 @@ mod tests {
     #[tokio::test]
     async fn newer_version_is_not_reported_as_corruption() {
         let mut bytes = object("a");
-        bytes[8] = 3;
+        bytes[8] = 4;
         let checksum = crc32c(&bytes[..12]);
         bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
-        assert!(matches!(read(&bytes).await, Err(Error::NewerFormat { version: 3, .. })));
+        assert!(matches!(read(&bytes).await, Err(Error::NewerFormat { version: 4, .. })));
     }
 }

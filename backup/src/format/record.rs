@@ -20,8 +20,8 @@
 //!   int64 revision = 6;
 //!   // Users, roles, the auth status and quotas. An empty value deletes a row. If has_all_accounts, so does absence.
 //!   repeated Row rows = 7; bool has_all_accounts = 8;
-//!   // The users are from etcd's API, and keep the passwords that they had. They apply only to a full backup that has
-//!   // at least this count of auth changes.
+//!   // Only in format 2: the users are from etcd's API, and keep the passwords that they had. They apply only to a
+//!   // full backup that has at least this count of auth changes.
 //!   bool lacks_passwords = 9; uint64 auth_changes = 10;
 //! }
 //! ```
@@ -78,7 +78,7 @@ impl BucketRow {
 pub(crate) struct RevisionRecord {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// When the backup received the revision, which is after its commit.
+    /// When the backup learned of the revision, from its watch or from a poll. That is after its commit.
     #[prost(int64, tag = "2")]
     pub time: i64,
     /// A time known to precede the revision's commit.

@@ -27,6 +27,7 @@ pub(crate) fn is_metadata(row: &BucketRow) -> bool {
 }
 
 /// The rows that hold an auth status.
+#[cfg(test)]
 pub(crate) fn auth_rows(auth: BackedUpAuthStatus) -> [BucketRow; 2] {
     [
         BucketRow::new(names::AUTH, names::AUTH_ENABLED, vec![u8::from(auth.auth_enabled)]),
@@ -112,19 +113,6 @@ impl MetadataRows {
             ..decode_user(present)
         };
         BucketRow::new(names::AUTH_USERS, row.key.clone(), user.encode_to_vec())
-    }
-
-    /// The rows that turn `earlier` into these.
-    pub(crate) fn changes_since(&self, earlier: &MetadataRows) -> Vec<BucketRow> {
-        let changed = self
-            .rows()
-            .filter(|row| earlier.get(&row.bucket, &row.key) != Some(&row.value));
-        let deleted = earlier.rows().filter(|row| self.get(&row.bucket, &row.key).is_none());
-        let deletion = |row| BucketRow {
-            value: Bytes::new(),
-            ..row
-        };
-        changed.chain(deleted.map(deletion)).collect()
     }
 
     pub(crate) fn digests(&self, recipients: &Recipients) -> RowDigests {

@@ -7,7 +7,7 @@ use super::SourceBackup;
 use super::leases::LeaseTable;
 use super::plan::RestorePlan;
 use super::replay::{KeyVersion, ReplayedBackupItem, replay};
-use crate::format::record::{BucketRow, Lease};
+use crate::format::record::BucketRow;
 use crate::format::rows::{MetadataRows, is_metadata};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
@@ -17,7 +17,6 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use ringd_state_machine::state::members::{Member, RecordedSupport};
 use ringd_storage::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
-use ringd_wire_format::bounded;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Write};
@@ -126,14 +125,14 @@ impl ContentsScan {
 
     fn visit(&mut self, item: ReplayedBackupItem<'_>) {
         item.update_rows(&mut self.metadata);
+        self.leases.visit(&item);
         match item {
             ReplayedBackupItem::Row(row) if is_metadata(row) => {}
             ReplayedBackupItem::Row(row) => self.row(row),
             ReplayedBackupItem::Metadata(changes) => {
                 self.has_later_quotas |= changes.rows.iter().any(|row| row.bucket == names::CLUSTER);
-                self.leases.apply(changes);
             }
-            ReplayedBackupItem::LaterMetadata(changes) => self.leases.learn_ttls(changes),
+            ReplayedBackupItem::LaterMetadata(_) => {}
             ReplayedBackupItem::Version(version) => self.version(&version),
         }
     }
@@ -142,9 +141,8 @@ impl ContentsScan {
         match &row.bucket[..] {
             // Alarms are not restored: they concern the old cluster's members, and would block writes.
             names::ALARM => {}
-            names::LEASE => bounded::decode::<Lease>(&row.value[..])
-                .into_iter()
-                .for_each(|lease| self.leases.grant(lease)),
+            // The leases are added at the end.
+            names::LEASE => {}
             bucket => self.insert(bucket, &row.key, row.value.to_vec()),
         }
     }
@@ -157,7 +155,6 @@ impl ContentsScan {
     }
 
     fn version(&mut self, version: &KeyVersion<'_>) {
-        self.leases.track(version);
         let entry = (version.revision, version.is_tombstone, version.stored.len());
         if version.revision.main > self.compact_revision {
             return self.later.push((version.is_tombstone, version.stored.len() as u32));

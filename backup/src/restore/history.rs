@@ -4,12 +4,12 @@
 use super::plan::RestorePlan;
 use super::replay::{ReplayedBackupItem, replay};
 use super::segment::read_segment;
-use super::{RestorePoint, SourceBackup};
-use crate::catalog::{self, BackupChain, BackupTimeline, ListedBackupFile};
+use super::{RestorePoint, Scope, SourceBackup};
+use crate::catalog::{self, BackupChain, BackupTimeline, Gap, ListedBackupFile};
 use crate::format::record::{BackupRecord, RevisionRecord};
 use crate::history::{Entries, HistoryEntry, HistoryExtent, HistoryGap, HistorySummary, HistoryVisitor};
 use crate::limits::PREFETCH_SEGMENTS;
-use crate::{Error, KeySelection, Result, Timestamp};
+use crate::{Error, KeySelection, Lack, Result, Timestamp};
 use futures_util::{StreamExt, stream};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -23,6 +23,8 @@ struct HistoryReader<'a> {
     position: Revision,
     /// The revision up to which everything has been read; `None` before the first full backup.
     reached: Option<i64>,
+    /// Within these, the times of the revisions are unknown.
+    gaps: Vec<Gap>,
     summary: HistorySummary,
 }
 
@@ -35,7 +37,9 @@ impl SourceBackup {
         extent: HistoryExtent,
         visitor: HistoryVisitor<'_>,
     ) -> Result<HistorySummary> {
-        let (end, ()) = self.with_plan(point, async |_: &RestorePlan| Ok(())).await?;
+        let (end, ()) = self
+            .with_plan(point, Scope::Keys, async |_: &RestorePlan| Ok(()))
+            .await?;
         let mut timelines = catalog::load(&self.target).await?;
         let mut warnings = end.warnings;
         if timelines.len() > 1 && self.timeline.is_none() {
@@ -54,6 +58,11 @@ impl SourceBackup {
             last_revision: end.revision,
             position: Revision::default(),
             reached: None,
+            gaps: timeline
+                .gaps()
+                .into_iter()
+                .filter(|gap| gap.lack != Lack::Users)
+                .collect(),
             summary: HistorySummary {
                 timeline: Some(end.timeline),
                 warnings,
@@ -106,7 +115,7 @@ impl HistoryReader<'_> {
 
     async fn read_full(&mut self, timeline: &BackupTimeline, revision: i64) -> Result<()> {
         let source = self.source;
-        let mut plan = RestorePlan::new(source, timeline, RestorePoint::Revision(revision)).await?;
+        let mut plan = RestorePlan::new(source, timeline, RestorePoint::Revision(revision), Scope::Keys).await?;
         plan.segments.truncate(plan.required);
         let visit = |item: ReplayedBackupItem<'_>| match item {
             ReplayedBackupItem::Version(found) => self.visit(found.revision, None, &found.fields, found.is_tombstone),
@@ -122,9 +131,14 @@ impl HistoryReader<'_> {
         let read = |segment: &ListedBackupFile<_>| read_segment(&source.target, timeline, *segment, &source.identities);
         let mut contents = stream::iter(segments.clone()).map(read).buffered(PREFETCH_SEGMENTS);
         for segment in segments {
+            let name = segment.name;
+            let is_before =
+                |gap: &&Gap| gap.sequence < name.sequence && gap.until.is_some_and(|end| end.revision > name.after);
+            let gaps = Vec::from_iter(self.gaps.iter().filter(is_before).copied());
             for record in contents.next().await.transpose()?.into_iter().flatten() {
                 if let BackupRecord::Revision(record) = record {
-                    self.read_revision(&segment.name.path(timeline), &record)?;
+                    let has_time = !gaps.iter().any(|gap| gap.lacks_time_of(record.revision));
+                    self.read_revision(&name.path(timeline), &record, has_time)?;
                 }
             }
             self.reached = self.reached.max(Some(segment.name.last));
@@ -132,11 +146,11 @@ impl HistoryReader<'_> {
         Ok(())
     }
 
-    fn read_revision(&mut self, path: &str, record: &RevisionRecord) -> Result<()> {
+    fn read_revision(&mut self, path: &str, record: &RevisionRecord, has_time: bool) -> Result<()> {
         for (sub, change) in (0..).zip(&record.changes) {
             let invalid = || Error::corrupt(path, format!("invalid key-value pair at revision {}", record.revision));
             let fields = KeyValueView::decode(&change.key_value).ok_or_else(invalid)?;
-            let time = Some(Timestamp(record.time));
+            let time = has_time.then_some(Timestamp(record.time));
             self.visit(Revision::new(record.revision, sub), time, &fields, change.tombstone)?;
         }
         Ok(())

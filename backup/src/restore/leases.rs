@@ -3,9 +3,11 @@
 //! etcd's leases are polled as a list, so their records can lag behind the revisions. A lease that is attached to a key
 //! at the restored revision existed then, whatever the lease records say.
 
-use super::replay::KeyVersion;
+use super::replay::{KeyVersion, ReplayedBackupItem};
 use crate::format::record::{Lease, MetadataChanges};
 use crate::limits::UNKNOWN_LEASE_TTL;
+use ringd_state_machine::state::backend::names;
+use ringd_wire_format::bounded;
 use std::collections::{HashMap, HashSet};
 
 #[derive(Default)]
@@ -18,12 +20,26 @@ pub(crate) struct LeaseTable {
 }
 
 impl LeaseTable {
-    pub(super) fn grant(&mut self, lease: Lease) {
+    pub(crate) fn visit(&mut self, item: &ReplayedBackupItem<'_>) {
+        match item {
+            ReplayedBackupItem::Row(row) if row.bucket == names::LEASE => {
+                bounded::decode::<Lease>(&row.value[..])
+                    .into_iter()
+                    .for_each(|lease| self.grant(lease));
+            }
+            ReplayedBackupItem::Row(_) => {}
+            ReplayedBackupItem::Metadata(changes) => self.apply(changes),
+            ReplayedBackupItem::LaterMetadata(changes) => self.learn_ttls(changes),
+            ReplayedBackupItem::Version(version) => self.track(version),
+        }
+    }
+
+    fn grant(&mut self, lease: Lease) {
         self.alive.insert(lease.id);
         self.known.insert(lease.id, lease);
     }
 
-    pub(super) fn apply(&mut self, changes: &MetadataChanges) {
+    fn apply(&mut self, changes: &MetadataChanges) {
         if changes.is_complete {
             let listed: HashSet<i64> = changes.alive.iter().copied().collect();
             self.alive.retain(|id| listed.contains(id));
@@ -34,13 +50,13 @@ impl LeaseTable {
         changes.granted.iter().for_each(|lease| self.grant(*lease));
     }
 
-    pub(super) fn learn_ttls(&mut self, changes: &MetadataChanges) {
+    fn learn_ttls(&mut self, changes: &MetadataChanges) {
         for lease in &changes.granted {
             self.known.entry(lease.id).or_insert(*lease);
         }
     }
 
-    pub(super) fn track(&mut self, version: &KeyVersion<'_>) {
+    fn track(&mut self, version: &KeyVersion<'_>) {
         match version.fields.lease {
             0 => self.attached.remove(version.fields.key),
             lease => self.attached.insert(version.fields.key.into(), lease),
@@ -48,7 +64,7 @@ impl LeaseTable {
     }
 
     /// The leases to restore, and the number of those whose TTL is unknown.
-    pub(super) fn finish(mut self) -> (Vec<Lease>, usize) {
+    pub(crate) fn finish(mut self) -> (Vec<Lease>, usize) {
         self.alive.extend(self.attached.values());
         let unknown = self.alive.iter().filter(|id| !self.known.contains_key(id)).count();
         let lease = |id: &i64| {

@@ -6,36 +6,33 @@
 mod database;
 mod goal;
 mod history;
-mod leases;
+pub(crate) mod leases;
 pub(crate) mod plan;
 pub(crate) mod replay;
 pub(crate) mod segment;
 mod select;
+mod whole;
 
 pub use database::is_restored_file;
 pub use goal::RestorePoint;
 pub use replay::KeyVersion;
+pub(crate) use whole::Scope;
+pub use whole::StaleUsers;
 
 use crate::format::digest::KeysDigest;
 use crate::format::rows::MetadataRows;
 use crate::revert::{Listing, ValueWithLease};
-use crate::safeguard::Safeguard;
-use crate::{BackupTarget, Error, Identities, KeySelection, Recipients, Result};
+use crate::{BackupTarget, Identities, KeySelection, Recipients, Result};
 use bytes::Bytes;
+use leases::LeaseTable;
 use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 const FENCE_DROPPED: &str = "the cluster was fenced by a switchover or was a stale standby, and the fence is dropped: \
                              a cluster that is restored from this file takes writes, and lacks those of the other \
                              cluster. Start it only if that one is lost";
-
-/// A restore's policy if it lacks a change of users or roles, such as a password that etcd withholds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StaleUsers {
-    Refuse,
-    Warn,
-}
 
 /// A backup to restore from.
 pub struct SourceBackup {
@@ -56,6 +53,14 @@ pub struct RestoreOutcome {
     pub warnings: Vec<String>,
 }
 
+/// What a proof compares of a restored moment.
+pub(crate) struct RestoredState {
+    pub keys: KeysDigest,
+    pub rows: MetadataRows,
+    /// The TTL of each lease.
+    pub leases: BTreeMap<i64, i64>,
+}
+
 impl SourceBackup {
     /// Writes a file like that of `etcdctl snapshot save`. `progress` gets the bytes read so far and in total.
     pub async fn restore_file(
@@ -66,47 +71,31 @@ impl SourceBackup {
         progress: &dyn Fn(u64, u64),
     ) -> Result<RestoreOutcome> {
         let write = async |plan: &RestorePlan| {
-            let warning = self.check_users(plan, stale_users).await?;
             let mut warnings = database::write(self, plan, output, progress).await?;
-            warnings.extend(warning);
             warnings.extend(plan.is_fenced.then(|| FENCE_DROPPED.to_string()));
             Ok(warnings)
         };
-        let (mut restored, warnings) = self.with_plan(point, write).await?;
+        let (mut restored, warnings) = self.with_plan(point, Scope::All(stale_users), write).await?;
         restored.warnings.extend(warnings);
         Ok(restored)
     }
 
-    /// Returns a warning or an error if the plan's full backup has outdated users or roles.
-    pub(crate) async fn check_users(&self, plan: &RestorePlan, stale_users: StaleUsers) -> Result<Option<String>> {
-        let last_whole = plan.last_whole_moment(self).await?;
-        match (last_whole.filter(|_| Safeguard::WholeRestore.is_enabled()), stale_users) {
-            (None, _) => Ok(None),
-            (Some(last_whole), StaleUsers::Refuse) => Err(Error::StaleUsers { last_whole }),
-            (Some(last_whole), StaleUsers::Warn) => Ok(Some(format!(
-                "users and roles are whole only as of {last_whole}; later changes to them are missing, or lack their \
-                 revisions"
-            ))),
-        }
-    }
-
     /// Computes the digest of the keys at `revision`, for an early backup that has not stored it.
     pub(crate) async fn keys_digest(&self, revision: i64, recipients: &Recipients) -> Result<String> {
-        let compute = async |plan: &RestorePlan| self.digests(plan, recipients).await;
-        let (_, (keys, _)) = self.with_plan(RestorePoint::Revision(revision), compute).await?;
-        Ok(keys.value())
+        let compute = async |plan: &RestorePlan| self.summarize(plan, recipients).await;
+        let (_, state) = self
+            .with_plan(RestorePoint::Revision(revision), Scope::Keys, compute)
+            .await?;
+        Ok(state.keys.value())
     }
 
-    /// Replays a plan. Returns the digest of its keys, and its users, roles and quotas.
-    pub(crate) async fn digests(
-        &self,
-        plan: &RestorePlan,
-        recipients: &Recipients,
-    ) -> Result<(KeysDigest, MetadataRows)> {
+    pub(crate) async fn summarize(&self, plan: &RestorePlan, recipients: &Recipients) -> Result<RestoredState> {
         let mut keys = KeysDigest::new(recipients);
         let mut rows = MetadataRows::default();
+        let mut leases = LeaseTable::default();
         let visit = |item: ReplayedBackupItem<'_>| {
             item.update_rows(&mut rows);
+            leases.visit(&item);
             if let ReplayedBackupItem::Version(version) = item {
                 // The marker of `--bump-revision` has an empty key, and no read returns it.
                 if version.is_tombstone || version.fields.key.is_empty() {
@@ -118,7 +107,8 @@ impl SourceBackup {
             Ok(())
         };
         replay(self, plan, &|_| {}, visit).await?;
-        Ok((keys, rows))
+        let leases = leases.finish().0.iter().map(|lease| (lease.id, lease.ttl)).collect();
+        Ok(RestoredState { keys, rows, leases })
     }
 
     /// Returns the selected keys and their values as they were at the requested revision or time.
@@ -161,18 +151,19 @@ impl SourceBackup {
             replay(self, plan, &|bytes| progress(bytes, size), visit).await?;
             Ok(folded)
         };
-        self.with_plan(point, fold).await
+        self.with_plan(point, Scope::Keys, fold).await
     }
 
     pub(crate) async fn with_plan<T>(
         &self,
         point: RestorePoint,
+        scope: Scope,
         restore: impl AsyncFn(&RestorePlan) -> Result<T>,
     ) -> Result<(RestoreOutcome, T)> {
         let mut selection = select::select(self, point).await?;
         loop {
             let attempt = async {
-                let plan = RestorePlan::new(self, &selection.timeline, selection.goal.clone()).await?;
+                let plan = RestorePlan::new(self, &selection.timeline, selection.goal.clone(), scope).await?;
                 restore(&plan).await.map(|result| (plan.summary, result))
             };
             match attempt.await {
@@ -182,6 +173,7 @@ impl SourceBackup {
                 }
                 Err(error) => selection.timeline.mark_damaged(error)?,
             }
+            selection.timeline.list_rest(&self.target).await?;
         }
     }
 }

@@ -2,14 +2,15 @@
 
 use super::goal::{Goal, RestorePoint};
 use super::segment::read_segment;
+use super::whole::{self, Coverage, Scope, Shortfall, StaleUsers};
 use super::{RestoreOutcome, SourceBackup};
-use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, users};
+use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile};
 use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::record::{BackupRecord, RevisionRecord};
-use crate::{Moment, Result, Timestamp};
+use crate::{Error, Result, Timestamp};
 use std::time::Duration;
 
-/// A restore by time warns if the next revision may have been committed more than this before that time.
+/// Where no segment records a gap, a time is refused if the last poll before it was longer ago than this.
 const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct RestorePlan {
@@ -21,6 +22,8 @@ pub(crate) struct RestorePlan {
     pub required: usize,
     /// The restore ignores metadata changes after this goal's time.
     pub goal: Goal,
+    /// Whether the plan has all that its scope needs.
+    pub is_whole: bool,
     /// Whether the cluster was fenced at the end of the timeline.
     pub is_fenced: bool,
 }
@@ -30,6 +33,7 @@ impl RestorePlan {
         source: &SourceBackup,
         timeline: &BackupTimeline,
         goal: impl Into<Goal>,
+        scope: Scope,
     ) -> Result<RestorePlan> {
         let goal = goal.into();
         let chain = timeline.chains().rfind(|chain| goal.is_in(chain));
@@ -40,43 +44,41 @@ impl RestorePlan {
             .collect();
         if matches!(goal.point, RestorePoint::Latest) && timeline.head.is_none() {
             warnings.push(format!(
-                "the timeline has no readable head, so revisions later than {} may be missing from it",
-                chain.last.revision
+                "the timeline has no readable head, so revisions later than {} may be missing from it{}",
+                chain.last.revision, timeline.advice_on_deletions
             ));
         }
-        let revision = match goal.point {
-            RestorePoint::Latest => chain.last.revision,
-            RestorePoint::Revision(revision) => revision,
-            RestorePoint::Time(time) => {
-                let (revision, uncertainty) = revision_at(source, &timeline.id, &chain, &goal).await?;
-                warnings.extend(uncertainty.and_then(|uncertainty| uncertainty.warning(revision, time)));
-                revision
-            }
+        let (revision, uncertainty) = match goal.point {
+            RestorePoint::Latest => (chain.last.revision, None),
+            RestorePoint::Revision(revision) => (revision, None),
+            RestorePoint::Time(_) => revision_at(source, &timeline.id, &chain, &goal).await?,
         };
-        let covers = |ListedBackupFile { name, .. }: &ListedBackupFile<SegmentName>| match goal.point {
-            RestorePoint::Latest => false,
-            RestorePoint::Revision(_) => name.last >= revision,
-            RestorePoint::Time(_) => name.last >= revision && goal.compare(name.sequence, name.synced).is_ge(),
+        let required = required_segments(&chain, &goal, revision, scope);
+        let coverage = Coverage {
+            gaps: chain.gaps(&source.target, &timeline.id, required).await?,
+            chain: &chain,
         };
-        let required = match goal.point {
-            RestorePoint::Revision(_) if revision == chain.full.name.revision => 0,
-            _ => (chain.segments.iter().position(covers)).map_or(chain.segments.len(), |index| index + 1),
-        };
-        let summary = RestoreOutcome {
-            timeline: timeline.id.clone(),
-            cluster_id: timeline.cluster_id(),
-            revision,
-            compact_revision: timeline.compact_revision_for(revision),
-            warnings,
-        };
-        Ok(RestorePlan {
-            summary,
+        let mut plan = RestorePlan {
+            summary: RestoreOutcome {
+                timeline: timeline.id.clone(),
+                cluster_id: timeline.cluster_id(),
+                revision,
+                compact_revision: 0,
+                warnings,
+            },
             full: chain.full,
-            segments: chain.segments,
+            segments: chain.segments.clone(),
             required,
             goal,
+            is_whole: true,
             is_fenced: timeline.head.as_ref().is_some_and(|head| head.is_fenced),
-        })
+        };
+        plan.make_whole(&coverage, scope)?;
+        if let (Some(uncertainty), RestorePoint::Time(time)) = (uncertainty, plan.goal.point) {
+            plan.summary.warnings.extend(uncertainty.check(revision, time)?);
+        }
+        plan.summary.compact_revision = timeline.compact_revision_for(plan.summary.revision);
+        Ok(plan)
     }
 
     /// The number of bytes that one pass over this restore plan's backup objects reads.
@@ -85,23 +87,72 @@ impl RestorePlan {
         self.full.size + segments.sum::<u64>()
     }
 
-    /// If users or roles may have changed between the full backup and the goal, the last moment before that.
-    pub(super) async fn last_whole_moment(&self, source: &SourceBackup) -> Result<Option<Moment>> {
-        let is_before_goal = |ListedBackupFile { name, .. }: &ListedBackupFile<SegmentName>| {
-            name.after < self.summary.revision || self.goal.compare(name.sequence, name.synced).is_lt()
+    /// Refuses a moment that is not whole. The latest moment gives way to the latest whole one.
+    fn make_whole(&mut self, coverage: &Coverage<'_>, scope: Scope) -> Result<()> {
+        let point = self.goal.point;
+        let (gap, stale_users) = match (coverage.gap_at(&self.goal, self.summary.revision), scope) {
+            (Some(Shortfall::Revision(gap)), _) => {
+                return Err(point.refuse(&format!("{gap}; choose one of those revisions with --to-revision")));
+            }
+            (Some(Shortfall::Metadata(gap)), Scope::All(stale_users)) => (gap, stale_users),
+            (None, _) | (_, Scope::Keys) => return Ok(()),
         };
-        let count = (self.segments[..self.required].iter().rposition(is_before_goal)).map_or(0, |index| index + 1);
-        users::last_whole_moment(
-            &source.target,
-            &self.summary.timeline,
-            self.full,
-            &self.segments[..count],
-        )
-        .await
+        let whole = coverage.last_whole_before(&gap);
+        match (point, stale_users) {
+            (RestorePoint::Revision(revision), _) if revision == self.full.name.revision => {}
+            (_, StaleUsers::Warn) => {
+                self.is_whole = false;
+                self.summary.warnings.push(format!(
+                    "{gap}; leases, users, roles and quotas are whole only as of {whole}; later changes to them are \
+                     missing, or lack their revisions"
+                ));
+                return Ok(());
+            }
+            (RestorePoint::Latest, _) if coverage.ends_near(whole) => self.summary.warnings.push(format!(
+                "restored the latest whole moment, {whole}; {gap}; with --allow-stale-users, the keys are those of \
+                 revision {}",
+                self.summary.revision
+            )),
+            _ => {
+                return Err(Error::NotWhole(format!(
+                    "cannot restore {point}: {gap}, so deleted users or permissions could return; the last moment that \
+                     can be restored whole is {whole}; restore that revision with --to-revision, or pass \
+                     --allow-stale-users"
+                )));
+            }
+        }
+        self.summary.revision = self.summary.revision.min(whole.revision);
+        // A full backup is whole by itself, whatever its segments lack.
+        if coverage
+            .gaps
+            .iter()
+            .any(|gap| gap.lacks_metadata_of(self.summary.revision))
+        {
+            self.segments.clear();
+            self.required = 0;
+        }
+        Ok(())
     }
 }
 
-/// Why revisions after the chosen one may have been committed before the goal's time.
+/// How many of a chain's segments it takes to have all of a moment, and to know its gaps.
+fn required_segments(chain: &BackupChain, goal: &Goal, revision: i64, scope: Scope) -> usize {
+    let mut names = chain.segments.iter().map(|segment| &segment.name);
+    let last = match (goal.point, scope) {
+        (RestorePoint::Latest, _) => None,
+        (RestorePoint::Revision(_), Scope::Keys) if revision == chain.full.name.revision => return 0,
+        (RestorePoint::Revision(_), Scope::Keys) => names.position(|name| name.last >= revision),
+        // The metadata can change for as long as the cluster has the revision.
+        (RestorePoint::Revision(_), Scope::All(_)) => names.position(|name| name.polled() > revision),
+        (RestorePoint::Time(_), _) => {
+            let sequence = whole::first_poll_after(chain, goal).unwrap_or(u64::MAX);
+            names.position(|name| name.sequence >= sequence && name.last >= revision)
+        }
+    };
+    last.map_or(chain.segments.len(), |index| index + 1)
+}
+
+/// Why revisions after the chosen one may have been committed before the goal's time, although no segment says so.
 enum Uncertainty {
     /// The backup received the revisions of this time only at its end. `to` is `None` if the clock period ended first.
     Unobserved { from: Timestamp, to: Option<Timestamp> },
@@ -111,36 +162,47 @@ enum Uncertainty {
 
 impl Uncertainty {
     /// The uncertainty before `next`, the first revision with a time after the goal's.
-    fn before(next: &RevisionRecord, segment: &SegmentName) -> Uncertainty {
+    fn before(next: &RevisionRecord, segment: &SegmentName) -> Option<Uncertainty> {
         let (from, to) = (Timestamp(next.not_before), Timestamp(next.time));
-        // A poll takes time, so a running clock shows a later time after it than at its start.
-        match from == to || segment.synced == segment.sealed {
-            true => Uncertainty::Frozen(to),
-            false => Uncertainty::Unobserved { from, to: Some(to) },
+        if segment.polled.is_some() {
+            None
+        } else if from == to || segment.synced == segment.sealed {
+            // A poll takes time, so a running clock shows a later time after it than at its start.
+            Some(Uncertainty::Frozen(to))
+        } else {
+            Some(Uncertainty::Unobserved { from, to: Some(to) })
         }
     }
 
-    fn warning(&self, revision: i64, time: Timestamp) -> Option<String> {
-        let cause = match *self {
-            Uncertainty::Frozen(at) => format!("the backup's times stood still at {at} after its clock was set back"),
-            Uncertainty::Unobserved { from, .. } if time.since(from) <= UNCERTAINTY_MAX => return None,
+    /// Refuses a time that the backup has not observed. Returns a warning if it cannot tell.
+    fn check(&self, revision: i64, time: Timestamp) -> Result<Option<String>> {
+        match *self {
+            Uncertainty::Frozen(at) => Ok(Some(format!(
+                "the backup's times stood still at {at} after its clock was set back, so revisions after {revision} may \
+                 be older than {time}; they are not included, but can be restored with --to-revision"
+            ))),
+            Uncertainty::Unobserved { from, to }
+                if time <= from || to.unwrap_or(time).since(from) <= UNCERTAINTY_MAX =>
+            {
+                Ok(None)
+            }
             Uncertainty::Unobserved { from, to } => {
-                let from = match from > NOT_SYNCED {
-                    true => from.to_string(),
-                    false => "an unknown time".to_string(),
+                let from = if from > NOT_SYNCED {
+                    from.to_string()
+                } else {
+                    "an unknown time".to_string()
                 };
                 let to = to.map_or("a restart or a clock step".to_string(), |to| to.to_string());
-                format!("the backup was not following the cluster from {from} to {to}")
+                Err(RestorePoint::Time(time).refuse(&format!(
+                    "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may be \
+                     older than that time; choose a revision with --to-revision"
+                )))
             }
-        };
-        Some(format!(
-            "{cause}, so revisions after {revision} may be older than {time}; they are not included, but can be \
-             restored with --to-revision"
-        ))
+        }
     }
 }
 
-/// The last revision that the backup had received by the goal's time. A later commit is therefore never included.
+/// The last revision that the backup knew of by the goal's time. A later commit is therefore never included.
 async fn revision_at(
     source: &SourceBackup,
     timeline: &str,
@@ -155,7 +217,7 @@ async fn revision_at(
             for record in read_segment(&source.target, timeline, *segment, &source.identities).await? {
                 let BackupRecord::Revision(next) = record else { continue };
                 if goal.compare(name.sequence, Timestamp(next.time)).is_gt() && next.revision > revision {
-                    return Ok((revision, Some(Uncertainty::before(&next, name))));
+                    return Ok((revision, Uncertainty::before(&next, name)));
                 }
                 revision = revision.max(next.revision);
             }

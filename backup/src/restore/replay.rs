@@ -18,8 +18,8 @@ use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use std::ops::RangeInclusive;
 
-/// Metadata is polled, so its changes can follow later revisions. This many segments after the restore point are
-/// searched for them: at least the first number, and then until a later poll.
+/// etcd's leases are looked up after a poll, and segments before format 3 do not say what they have of the metadata. So
+/// this many segments after the required ones are read too: at least the first number, and then until a later poll.
 const LOOKAHEAD_SEGMENTS: RangeInclusive<usize> = 3..=64;
 
 pub(crate) enum ReplayedBackupItem<'a> {
@@ -37,7 +37,7 @@ pub struct KeyVersion<'a> {
     pub is_tombstone: bool,
     pub stored: &'a [u8],
     pub fields: KeyValueView<'a>,
-    /// When the backup received the revision. A full backup records no times.
+    /// When the backup learned of the revision. A full backup records no times.
     pub time: Option<Timestamp>,
 }
 

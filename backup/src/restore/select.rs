@@ -1,12 +1,12 @@
 //! Chooses the timeline and the clock period of a restore point, and refuses where that would be a guess.
 //!
-//! Gaps are ignored here, so that damage never selects another history.
+//! Missing objects are ignored here, so that damage never selects another history.
 
-use super::SourceBackup;
 use super::goal::{Goal, RestorePoint};
 use super::plan::RestorePlan;
+use super::{Scope, SourceBackup, StaleUsers};
 use crate::catalog::periods::ClockPeriod;
-use crate::catalog::{self, BackupTimeline};
+use crate::catalog::{BackupTimeline, Extent, listing};
 use crate::format::name::{PeriodStart, timeline_number};
 use crate::format::rows::RowDigests;
 use crate::{Error, Recipients, Result, Timestamp};
@@ -21,7 +21,11 @@ pub(crate) struct Selection {
 type Candidate = (usize, Goal);
 
 pub(super) async fn select(source: &SourceBackup, point: RestorePoint) -> Result<Selection> {
-    let mut timelines = catalog::load(&source.target).await?;
+    let extent = match point {
+        RestorePoint::Latest => Extent::Latest,
+        RestorePoint::Revision(_) | RestorePoint::Time(_) => Extent::All,
+    };
+    let mut timelines = listing::load_some(&source.target, extent).await?;
     if let Some(wanted) = &source.timeline {
         let number = wanted.parse().ok();
         timelines.retain(|timeline| timeline.id == *wanted || timeline_number(&timeline.id) == number);
@@ -192,7 +196,7 @@ async fn check_agreement(
                 _ => meanings.push(format!("revision {} of timeline {}", state.0, timeline.id)),
             },
             Err(Error::Damaged { .. } | Error::NotRestorable(_)) => {
-                meanings.push("a moment whose objects are damaged".to_string());
+                meanings.push("a moment that is in a gap or has damaged objects".to_string());
             }
             Err(error) => return Err(error),
         }
@@ -209,11 +213,10 @@ async fn check_agreement(
 
 /// The revision of a goal, and the digests of its users, roles and quotas if they are whole.
 async fn state_at(source: &SourceBackup, timeline: &BackupTimeline, goal: &Goal) -> Result<(i64, Option<RowDigests>)> {
-    let plan = RestorePlan::new(source, timeline, goal.clone()).await?;
-    let (_, rows) = source.digests(&plan, &Recipients::default()).await?;
-    let is_whole = plan.last_whole_moment(source).await?.is_none();
+    let plan = RestorePlan::new(source, timeline, goal.clone(), Scope::All(StaleUsers::Warn)).await?;
+    let rows = source.summarize(&plan, &Recipients::default()).await?.rows;
     Ok((
         plan.summary.revision,
-        is_whole.then(|| rows.digests(&Recipients::default())),
+        plan.is_whole.then(|| rows.digests(&Recipients::default())),
     ))
 }

@@ -6,9 +6,10 @@
 
 use crate::catalog::BackupTimeline;
 use crate::format::name::{self, ClaimName, HeadName};
-use crate::format::object::{BackupFileEncoder, BackupFileReader};
+use crate::format::object::BackupFileEncoder;
+use crate::limits::PAGE_OBJECTS;
 use crate::{BackupTarget, Error, Result};
-use serde::de::IgnoredAny;
+use futures_util::TryStreamExt;
 use std::cell::Cell;
 
 /// This process's claim, with the number of heads that it has begun to write. `None` until it is written.
@@ -17,7 +18,7 @@ pub(crate) struct Claim(Cell<Option<HeadName>>);
 
 /// The claims in a target, lowest first.
 pub(super) async fn list(target: &BackupTarget) -> Result<Vec<ClaimName>> {
-    let listing = target.list(name::CLAIMS).await?;
+    let listing: Vec<_> = target.list(name::CLAIMS, "", PAGE_OBJECTS).try_collect().await?;
     let mut claims = Vec::from_iter(listing.iter().filter_map(|(path, _)| ClaimName::parse(path)));
     claims.sort();
     Ok(claims)
@@ -34,6 +35,10 @@ impl Claim {
         self.0.get().map(|head| head.claim)
     }
 
+    pub(super) fn head_count(&self) -> u64 {
+        self.0.get().map_or(0, |head| head.count)
+    }
+
     /// The name of another head. An attempt that has failed may have written its own, so none is used twice.
     pub(super) fn next_head(&self) -> HeadName {
         let mut head = self.0.get().expect("a session begins after the claim");
@@ -46,29 +51,17 @@ impl Claim {
     pub(super) async fn take(&self, target: &BackupTarget, timelines: &[BackupTimeline]) -> Result<()> {
         target.prepare().await?;
         let newest = list(target).await?.pop();
-        // It is read only to fail if it has a newer format.
-        if let Some(newest) = newest
-            && let Err(error) = BackupFileReader::read_small::<IgnoredAny>(target, &newest.path()).await
-            && !matches!(error, Error::Damaged { .. })
-        {
-            return Err(error);
-        }
-        let of_heads = timelines
-            .iter()
-            .filter_map(|timeline| Some(timeline.heads.last()?.claim));
+        let of_heads = timelines.iter().filter_map(|timeline| Some(timeline.head_name?.claim));
         let claim = ClaimName {
             generation: of_heads.chain(newest).max().map_or(1, |highest| highest.generation + 1),
             random: rand::random(),
         };
         write(target, &claim.path()).await?;
-        self.0.set(Some(HeadName { claim, count: 0 }));
-        // A process that writes format 1 exits when it finds this object in another format. Where the object cannot be
-        // replaced, no such process can work.
-        if target.read(name::FORMAT_1_WRITER, None).await?.is_some()
-            && let Err(error) = write(target, name::FORMAT_1_WRITER).await
-        {
-            tracing::warn!(%error, "failed to end a process of an earlier release; stop it if it still runs");
-        }
+        self.0.set(Some(HeadName {
+            claim,
+            count: 0,
+            is_descending: true,
+        }));
         Ok(())
     }
 

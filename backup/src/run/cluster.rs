@@ -33,10 +33,6 @@ pub trait Member {
     ) -> Result<Option<MetadataChangesResponse>> {
         Ok(None)
     }
-    /// The rows of the users and roles as etcd's API gives them, without passwords. `None` if there are too many.
-    async fn accounts(&self) -> Result<Option<Vec<BucketRow>>> {
-        Ok(None)
-    }
     /// The fences, and the alarms that stand in for them.
     async fn fences(&self) -> Result<Vec<Fence>>;
     /// Reads up to `limit` keys, from `first` on, as they were at `revision`, or as they are if that is 0. Returns

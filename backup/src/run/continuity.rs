@@ -63,7 +63,7 @@ pub(super) async fn check(
     if let Some(tail) = tail {
         let reading = metadata.read(member, position, true).await?;
         check_history(position, &reading.poll)?;
-        let has_witness = matches!(&reading.source, Source::Ringd { response, .. } if response.has_witness);
+        let has_witness = matches!(&reading.source, Source::Ringd(response) if response.has_witness);
         if has_witness && has_tail(member, tail, recipients).await {
             witnessed = Some(reading);
         }
@@ -84,7 +84,7 @@ pub(super) async fn check(
     let is_comparable = position.auth == Some(reading.poll.auth) && Safeguard::SameUsers.is_enabled();
     Ok(Continuation {
         keys,
-        has_unknown_users: is_comparable && !has_same_users(session, member, metadata, position, &reading).await?,
+        has_unknown_users: is_comparable && !has_same_users(session, member, position, &reading).await?,
         reading,
     })
 }
@@ -218,7 +218,6 @@ fn may_be_too_large(error: &ringd_client::Error) -> bool {
 async fn has_same_users(
     session: &BackupUploadSession<'_>,
     member: &dyn Member,
-    metadata: &MetadataTracker,
     position: &BackupPosition,
     reading: &Reading,
 ) -> Result<bool, Interruption> {
@@ -226,13 +225,12 @@ async fn has_same_users(
         || Interruption::Diverged("users or roles differ from the stored ones, as after a restore".to_string());
     match (&reading.source, &position.rows) {
         _ if !reading.poll.auth.has_had_users() => return Ok(true),
-        (Source::Ringd { response, .. }, Some(stored)) => {
+        (Source::Ringd(response), Some(stored)) => {
             let rows = (response.state.as_ref()).map(|state| MetadataRows::from_iter(rows_of(state)));
             let found = rows.map(|rows| rows.digests(&session.context.options.recipients));
             let is_same = found.is_none_or(|found| found.accounts == stored.accounts);
             return is_same.then_some(true).ok_or_else(differ);
         }
-        (Source::Etcd(Some(listed)), _) if metadata.has_same_roles_only(listed) => return Ok(true),
         _ => {}
     }
     let newest = session.state().newest_snapshot.clone();

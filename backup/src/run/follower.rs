@@ -9,6 +9,7 @@ use super::metadata::{MetadataTracker, Reading};
 use super::reader::{RevisionReader, poll, while_connected};
 use super::session::BackupUploadSession;
 use crate::format::BackupPosition;
+use crate::format::name::Lack;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
 use std::cell::{OnceCell, RefCell};
@@ -115,8 +116,7 @@ impl<'a> Follower<'a> {
         reading: Reading,
         before: HistoryPoint,
     ) {
-        let poll = reading.poll;
-        metadata.record(journal, reading, &self.session.context.options.recipients);
+        let poll = metadata.record(journal, reading, &self.session.context.options.recipients);
         journal.set_witnessed(before);
         journal.observe(poll);
     }
@@ -162,7 +162,7 @@ impl<'a> Follower<'a> {
             None => self.journal.get().expect("only a journal has a tail"),
         };
         if checked.has_unknown_users {
-            journal.borrow_mut().count_auth_change();
+            journal.borrow_mut().record_gap(Lack::Users, &checked.reading.poll);
         }
         Ok((journal, backlog, checked.reading))
     }
@@ -204,12 +204,13 @@ impl<'a> Follower<'a> {
             session.wait_until(|state| !state.is_queue_full()).await;
             let received = journal.borrow().position().clone();
             let before = journal.borrow().end();
-            let reading = metadata.read(member, &received, false).await?;
+            let is_interrupted = journal.borrow().is_interrupted(Instant::now());
+            let reading = metadata.read(member, &received, is_interrupted).await?;
             let poll = reading.poll;
             check_poll(&received, &poll)?;
             self.record(&mut journal.borrow_mut(), metadata, reading, before);
             context.metrics.fences.poll(member, &[], |_| false).await?;
-            metadata.poll_leases(journal, member).await;
+            metadata.poll_leases(journal, member, poll.status.revision).await;
             let is_wanted = (session.state().wanted_sync).take_if(|wanted| journal.borrow().is_synced_at(*wanted));
             if poll.started + interval / 2 >= next_flush || is_wanted.is_some() {
                 next_flush = poll.started + context.options.flush_interval;

@@ -4,10 +4,11 @@ use super::progress::{StepProgress, logged};
 use super::reader::while_connected;
 use super::session::{BackupUploadSession, BackupUploadState, BaseFullBackup, SealedPosition};
 use super::snapshot::Snapshot;
+use crate::catalog::listing::find_full;
 use crate::format::FullBackupMetadata;
 use crate::format::name::FullBackupName;
 use crate::format::object::BackupFileEncoder;
-use crate::{Error, Result, catalog};
+use crate::{Error, Result};
 use std::cell::Cell;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -52,11 +53,10 @@ pub(super) async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result
     let is_repeated = Cell::new(false);
     let attempt = async |progress: &StepProgress| {
         // An attempt that seemed to fail may have stored the object, which a target need not let anybody replace.
-        if is_repeated.replace(true) {
-            let listing = context.target.list(&session.timeline).await?;
-            if let Some((_, size)) = listing.iter().find(|(listed, _)| *listed == path) {
-                return Ok(*size as usize);
-            }
+        if is_repeated.replace(true)
+            && let Some(stored) = find_full(&context.target, &session.timeline, name).await?
+        {
+            return Ok(stored.size as usize);
         }
         upload(session, &path, &snapshot, &metadata, progress).await
     };
@@ -82,9 +82,7 @@ pub(super) async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result
 async fn read_back(session: &BackupUploadSession<'_>, name: FullBackupName) -> Result<()> {
     let target = &session.context.target;
     let path = name.path(&session.timeline);
-    let timelines = catalog::load_any(target).await?;
-    let timeline = timelines.iter().find(|timeline| timeline.id == session.timeline);
-    let listed = timeline.and_then(|timeline| timeline.fulls.iter().find(|full| full.name == name));
+    let listed = find_full(target, &session.timeline, name).await?;
     let listed = listed.ok_or_else(|| Error::damaged(&path, "missing from the target's listing"))?;
     let result = listed.verify(target, &session.timeline).await;
     // Otherwise the next attempts would fill the target.

@@ -4,32 +4,24 @@ use super::cluster::{Cluster, ClusterStatus, Download, Member, Watch};
 use super::connection::Connection;
 use super::{fences, spool};
 use crate::format::BackedUpAuthStatus;
-use crate::format::record::BucketRow;
 use crate::limits::{CALL_TIMEOUT, STALL_TIMEOUT};
 use crate::{Error, Result};
 use async_trait::async_trait;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use prost::Message;
 use ringd_client::proto::admin::{
     Fence, MetadataChangesRequest, MetadataChangesResponse, MetadataExportRequest, Witness,
 };
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{
-    AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
-    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, Role, StatusRequest, User,
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, StatusRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use ringd_client::{Client, Code, Method, Reason, Request, RequestSender, ResponseStream};
-use ringd_state_machine::state::backend::names;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 
 const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
-/// Each user and role that etcd is asked for is a raft entry. With more of them, a change takes a full backup.
-const LISTED_ACCOUNTS_MAX: usize = 500;
-const ACCOUNT_LOOKUPS: usize = 16;
 
 /// A cluster, or one member if the client has one endpoint.
 pub(crate) struct GrpcConnection {
@@ -160,19 +152,6 @@ impl Member for GrpcConnection {
         }
     }
 
-    async fn accounts(&self) -> Result<Option<Vec<BucketRow>>> {
-        let users = self.client.call(AuthUserListRequest {}).await?.users;
-        let roles = self.client.call(AuthRoleListRequest {}).await?.roles;
-        if users.len() + roles.len() > LISTED_ACCOUNTS_MAX {
-            return Ok(None);
-        }
-        let users = stream::iter(users).map(|name| self.user(name));
-        let mut rows: Vec<_> = users.buffered(ACCOUNT_LOOKUPS).try_collect().await?;
-        let roles = stream::iter(roles).map(|name| self.role(name));
-        rows.append(&mut roles.buffered(ACCOUNT_LOOKUPS).try_collect().await?);
-        Ok(Some(rows))
-    }
-
     async fn fences(&self) -> Result<Vec<Fence>> {
         fences::read(&self.client).await
     }
@@ -230,31 +209,6 @@ impl GrpcConnection {
             has_log_grown: Cell::new(true),
             lacks_changes: Cell::new(false),
         }
-    }
-
-    async fn user(&self, name: String) -> Result<BucketRow> {
-        let user = User {
-            roles: self.client.call(AuthUserGetRequest { name: name.clone() }).await?.roles,
-            name: name.into(),
-            ..Default::default()
-        };
-        Ok(BucketRow::new(
-            names::AUTH_USERS,
-            user.name.clone(),
-            user.encode_to_vec(),
-        ))
-    }
-
-    async fn role(&self, name: String) -> Result<BucketRow> {
-        let role = Role {
-            key_permission: self.client.call(AuthRoleGetRequest { role: name.clone() }).await?.perm,
-            name: name.into(),
-        };
-        Ok(BucketRow::new(
-            names::AUTH_ROLES,
-            role.name.clone(),
-            role.encode_to_vec(),
-        ))
     }
 
     async fn open_watch(&self, request: WatchCreateRequest) -> Result<GrpcWatch> {

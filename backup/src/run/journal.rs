@@ -1,23 +1,24 @@
 //! The backup segment that is being filled, and the position at its end.
 //!
 //! The journal does no I/O: the follower passes in what it reads, and sealed segments go to the session's queue. A
-//! segment has one clock period and one count of auth changes, so a change of either seals it.
+//! segment has one clock period and spans no gap, so the start of either seals it.
 
 use super::clock::ClockReading;
 use super::cluster::ClusterStatus;
 use super::session::{BackupUploadSession, SealedPosition};
 use crate::format::digest::KeysDigest;
-use crate::format::name::{NOT_SYNCED, PeriodStart, SegmentName};
+use crate::format::name::{Lack, NOT_SYNCED, PeriodStart, SegmentName};
 use crate::format::object::BackupFileEncoder;
 use crate::format::record::{BackupBlockBuilder, BackupRecord, MetadataChanges, PutOrTombstone, RevisionRecord};
 use crate::format::rows::RowDigests;
 use crate::format::{BackedUpAuthStatus, BackupPosition};
-use crate::limits::BLOCK_BYTES;
+use crate::limits::{BLOCK_BYTES, PENDING_POLLS_MAX, POLL_SPACING_MAX};
+use crate::safeguard::Safeguard;
 use crate::{Error, Timestamp};
 use prost::Message;
 use ringd_client::proto::KeyValue;
 use ringd_client::proto::admin::Witness;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -35,12 +36,13 @@ impl<E: Into<Error>> From<E> for Interruption {
     }
 }
 
-/// The result of a poll that began at `started`.
+/// The result of a poll. The cluster had its revision at some instant between `started` and `received`.
 #[derive(Clone, Copy)]
 pub(crate) struct Poll {
     pub started: Instant,
     pub status: ClusterStatus,
     pub auth: BackedUpAuthStatus,
+    pub received: Instant,
 }
 
 /// A put or a delete of one key.
@@ -70,8 +72,12 @@ pub(crate) struct Journal<'a> {
     witnessed: Option<HistoryPoint>,
     /// The leases that the revisions since the last poll have named.
     named_leases: HashSet<i64>,
-    /// A poll that the watch has not caught up with yet.
-    pending: Option<Poll>,
+    /// The polls that the watch has not caught up with yet, oldest first.
+    pending: VecDeque<Poll>,
+    /// When the last poll of this connection was received.
+    last_poll: Option<Instant>,
+    /// The polled revision in the name of the last segment.
+    sealed_polled: i64,
     /// The last reading of the clock, which is in the timeline's last clock period.
     clock: ClockReading,
 }
@@ -104,6 +110,7 @@ impl<'a> Journal<'a> {
         BackupPosition {
             cluster_id: poll.status.cluster_id,
             revision: poll.status.revision,
+            polled: poll.status.revision,
             auth: Some(poll.auth),
             recipients: session.context.options.recipients.fingerprint(),
             origin: session.origin(),
@@ -119,8 +126,7 @@ impl<'a> Journal<'a> {
         keys: KeysDigest,
     ) -> Journal<'a> {
         let mut journal = Journal::new(session, position, keys);
-        journal.pending = Some(poll);
-        journal.settle();
+        journal.observe(poll);
         journal.publish(None);
         journal
     }
@@ -128,9 +134,13 @@ impl<'a> Journal<'a> {
     /// Continues the timeline of an earlier process, in a new clock period.
     pub(super) fn resume(
         session: &'a BackupUploadSession<'a>,
-        position: BackupPosition,
+        mut position: BackupPosition,
         keys: KeysDigest,
     ) -> Journal<'a> {
+        // Segments before format 3 count as complete.
+        if position.polled == 0 {
+            position.polled = position.revision;
+        }
         let mut journal = Journal::new(session, position, keys);
         let (last, first) = (journal.position.synced, journal.clock.time);
         let synced = if last <= first { last } else { NOT_SYNCED };
@@ -141,6 +151,7 @@ impl<'a> Journal<'a> {
     fn new(session: &'a BackupUploadSession<'a>, position: BackupPosition, keys: KeysDigest) -> Journal<'a> {
         Journal {
             session,
+            sealed_polled: position.polled,
             position,
             synced_at: None,
             block: BackupBlockBuilder::default(),
@@ -148,7 +159,8 @@ impl<'a> Journal<'a> {
             history: 0,
             witnessed: None,
             named_leases: HashSet::new(),
-            pending: None,
+            pending: VecDeque::new(),
+            last_poll: None,
             clock: session.context.clock.read(),
         }
     }
@@ -159,7 +171,7 @@ impl<'a> Journal<'a> {
 
     /// Whether the watch has yet to deliver revisions that the cluster is known to have.
     pub(super) fn is_behind(&self) -> bool {
-        self.pending.is_some()
+        !self.pending.is_empty()
     }
 
     /// Whether a poll that began at or after `instant` has been caught up with.
@@ -167,17 +179,33 @@ impl<'a> Journal<'a> {
         self.synced_at >= Some(instant)
     }
 
-    /// Seals the segment, and forgets the poll of a member that is no longer followed.
+    /// Seals the segment, and forgets the polls of a member that is no longer followed. The segment's name says
+    /// that its last revisions have no metadata yet.
     pub(super) fn disconnect(&mut self) {
-        self.pending = None;
+        self.forget_polls();
         self.seal();
+    }
+
+    fn forget_polls(&mut self) {
+        self.pending.clear();
+        self.last_poll = None;
+    }
+
+    /// Whether the backup has not been following the cluster all the time up to `instant`.
+    pub(super) fn is_interrupted(&self, instant: Instant) -> bool {
+        self.last_poll
+            .is_none_or(|last| instant.saturating_duration_since(last) > POLL_SPACING_MAX)
     }
 
     /// Records a poll that has passed [`check_poll`], once its metadata changes are appended.
     pub(super) fn observe(&mut self, poll: Poll) {
         self.session.context.metrics.cluster_revision.set(poll.status.revision);
-        self.pending.get_or_insert(poll);
+        self.pending.push_back(poll);
+        self.last_poll = Some(poll.received);
         self.settle();
+        if self.pending.len() >= PENDING_POLLS_MAX {
+            self.forget_polls();
+        }
     }
 
     pub(super) fn end(&self) -> HistoryPoint {
@@ -206,16 +234,21 @@ impl<'a> Journal<'a> {
         self.position.rows = digests;
     }
 
+    pub(super) fn set_leases(&mut self, digest: Option<u64>) {
+        self.position.leases = digest;
+    }
+
     pub(super) fn take_named_leases(&mut self) -> HashSet<i64> {
         std::mem::take(&mut self.named_leases)
     }
 
-    /// Records a change since the last poll that the segments do not show exactly, so that no later moment counts as
-    /// whole without a new full backup.
-    pub(super) fn count_auth_change(&mut self) {
+    /// Records a gap from the last poll that the watch has caught up with to `poll`, before anything that `poll` has
+    /// found is appended.
+    pub(super) fn record_gap(&mut self, lack: Lack, poll: &Poll) {
         self.seal();
-        self.position.auth_changes += 1;
-        self.queue_segment(self.position.synced, self.clock.time);
+        self.position.auth_changes += u64::from(lack == Lack::Users);
+        let end = self.clock.time.min(self.clock.time_at(poll.received));
+        self.queue_segment(self.position.synced, end, Some((poll.status.revision, lack)));
     }
 
     /// Appends all changes of the watch's next revision to the open backup segment.
@@ -226,10 +259,15 @@ impl<'a> Journal<'a> {
             return Err(Interruption::Diverged(reason));
         }
         // The clock is read first, because a step seals the segment, which must not have half of the revision.
-        let time = self.now().0;
+        let now = self.now();
+        // A poll can have shown the revision before the watch has, so a slow watch does not make its time late.
+        let time = self
+            .pending
+            .front()
+            .map_or(now, |poll| now.min(self.clock.time_at(poll.received)));
         let record = RevisionRecord {
             revision,
-            time,
+            time: time.0,
             not_before: self.position.synced.0,
             changes: changes.into_iter().map(|change| self.apply(change)).collect(),
         };
@@ -272,23 +310,25 @@ impl<'a> Journal<'a> {
         }
     }
 
-    /// Queues the open backup segment for upload. If it is empty, only the head is updated.
+    /// Queues the open segment for upload. If it says nothing new, only the head is updated.
     pub(super) fn seal(&mut self) {
         let now = self.now();
-        match self.block.size() {
-            0 => self.publish(None),
-            _ => self.queue_segment(self.position.synced, now),
+        if self.block.size() > 0 || self.position.polled > self.sealed_polled {
+            self.queue_segment(self.position.synced, now, None);
+        } else {
+            self.publish(None);
         }
     }
 
-    /// Advances the position's time, term and compact revision to those of the pending poll, once the watch has
-    /// delivered the polled revision.
+    /// Advances the position's time, term and compact revision to those of each pending poll whose revision the watch
+    /// has delivered.
     fn settle(&mut self) {
         let revision = self.position.revision;
-        if let Some(poll) = self.pending.take_if(|poll| poll.status.revision <= revision) {
+        while let Some(poll) = self.pending.pop_front_if(|poll| poll.status.revision <= revision) {
             self.now();
             self.position.synced = self.position.synced.max(self.clock.time_at(poll.started));
             self.synced_at = Some(poll.started);
+            self.position.polled = self.position.polled.max(poll.status.revision);
             self.position.raft_term = poll.status.raft_term;
             self.position.compact_revision = self.position.compact_revision.max(poll.status.compact_revision);
         }
@@ -312,13 +352,19 @@ impl<'a> Journal<'a> {
     /// Ends the clock period at `last`, and starts one at `first`, in which the position's time is `synced`.
     fn start_period(&mut self, cause: PeriodStart, last: Timestamp, first: Timestamp, synced: Timestamp) {
         // Even an empty segment is needed, because until now only the head may have had the period's last time.
-        self.queue_segment(self.position.synced, last);
+        self.queue_segment(self.position.synced, last, None);
         self.position.synced = synced;
-        self.queue_segment(Timestamp(cause as i64), first);
+        self.queue_segment(Timestamp(cause as i64), first, None);
     }
 
     /// Queues the open segment with these times in its name, even if it is empty.
-    fn queue_segment(&mut self, synced: Timestamp, sealed: Timestamp) {
+    fn queue_segment(&mut self, synced: Timestamp, sealed: Timestamp, gap: Option<(i64, Lack)>) {
+        let is_honest = Safeguard::PolledRevisions.is_enabled();
+        self.sealed_polled = if is_honest {
+            self.position.polled
+        } else {
+            self.position.revision
+        };
         let after = self.session.state().sealed.as_ref().map(|end| end.position.revision);
         let name = SegmentName {
             sequence: self.position.next_sequence,
@@ -327,6 +373,8 @@ impl<'a> Journal<'a> {
             compact_revision: self.position.compact_revision,
             synced,
             sealed,
+            polled: Some(self.sealed_polled),
+            gap,
         };
         self.position.next_sequence += 1;
         self.publish(Some(name));

@@ -1,10 +1,11 @@
 //! Keeps the leases that the segments have, and polls those of etcd, whose API has only a list of all of them.
 
 use super::cluster::Member;
-use super::journal::Journal;
+use super::journal::{Journal, Poll};
 use crate::Result;
 use crate::format::record::{Lease, MetadataChanges};
-use futures_util::{StreamExt, stream};
+use crate::limits::COMPARED_LEASES_MAX;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use ringd_client::proto::admin::ReplicatedLease;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -50,6 +51,29 @@ pub(super) fn add_to(changes: &mut MetadataChanges, leases: &[ReplicatedLease]) 
     }
 }
 
+/// A checksum of the IDs and TTLs of leases that does not depend on their order.
+pub(super) fn digest(leases: impl Iterator<Item = (i64, i64)>) -> u64 {
+    let checksums = leases.map(|(id, ttl)| crc32c::crc32c([id, ttl].map(i64::to_le_bytes).as_flattened()));
+    checksums.map(u64::from).sum()
+}
+
+/// All of etcd's leases, unless they are too many or cannot be read in time.
+pub(super) async fn read_all(member: &dyn Member) -> Option<Vec<ReplicatedLease>> {
+    let read = async {
+        let ids = member
+            .leases()
+            .await
+            .ok()
+            .filter(|ids| ids.len() <= COMPARED_LEASES_MAX)?;
+        let look_up = async |id| member.granted_ttl(id).await.map(|ttl| ReplicatedLease { id, ttl });
+        let lookups = stream::iter(ids).map(look_up).buffered(LEASE_LOOKUPS);
+        let mut leases: Vec<_> = lookups.try_collect().await.ok()?;
+        leases.retain(|lease| lease.ttl > 0);
+        Some(leases)
+    };
+    tokio::time::timeout(LEASE_POLL_TIMEOUT, read).await.ok().flatten()
+}
+
 impl RecordedLeases {
     /// Notes a record that is being appended.
     pub(super) fn note(&mut self, changes: &MetadataChanges) {
@@ -67,7 +91,7 @@ impl RecordedLeases {
         self.is_complete = true;
     }
 
-    /// The record that brings the segments to ringd's leases.
+    /// The record that brings the segments to these leases.
     pub(super) fn changes_to(&self, alive: &[ReplicatedLease]) -> MetadataChanges {
         let mut changes = self.endings(&alive.iter().map(|lease| lease.id).collect());
         let new = alive
@@ -86,8 +110,29 @@ impl RecordedLeases {
         }
     }
 
-    /// Records etcd's changes since the last poll. A lookup that fails or takes too long is left to the next poll.
-    pub(super) async fn poll(&mut self, journal: &RefCell<Journal<'_>>, member: &dyn Member) {
+    /// Records etcd's leases after an interruption, in which any of them may have been granted again with another TTL.
+    /// If they are unknown, the next polls look all of them up.
+    pub(super) fn resume(&mut self, journal: &mut Journal<'_>, alive: Option<&[ReplicatedLease]>, poll: &Poll) {
+        if let Some(alive) = alive {
+            let mut changes = self.changes_to(alive);
+            changes.revision = poll.status.revision;
+            self.note(&changes);
+            self.unknown.clear();
+            journal.append_metadata(changes, poll.received);
+        } else {
+            *self = RecordedLeases::default();
+        }
+        journal.set_leases(self.digest());
+    }
+
+    fn digest(&self) -> Option<u64> {
+        let is_comparable = self.is_complete && self.unknown.is_empty() && self.ttls.len() <= COMPARED_LEASES_MAX;
+        is_comparable.then(|| digest(self.ttls.iter().map(|(id, ttl)| (*id, *ttl))))
+    }
+
+    /// Records etcd's changes since the last poll as those of `revision`. A lookup that fails or takes too long is left
+    /// to the next poll.
+    pub(super) async fn poll(&mut self, journal: &RefCell<Journal<'_>>, member: &dyn Member, revision: i64) {
         self.is_list_current &= !member.take_log_growth();
         let named = journal.borrow_mut().take_named_leases();
         self.unknown
@@ -106,7 +151,9 @@ impl RecordedLeases {
             self.unknown.remove(id);
         }
         self.note(&found.changes);
+        found.changes.revision = revision;
         journal.borrow_mut().append_metadata(found.changes, Instant::now());
+        journal.borrow_mut().set_leases(self.digest());
     }
 
     async fn collect(&mut self, member: &dyn Member, found: &mut Findings) -> Result<()> {

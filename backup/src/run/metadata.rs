@@ -1,37 +1,27 @@
 //! Follows the leases, users, roles and quotas, which no watch shows.
 //!
-//! ringd reports each change with its revision. etcd is asked for its users and roles whenever its auth status has
-//! changed, and for its leases. What either leaves out is counted as an auth change, which a full backup must follow.
+//! ringd reports each change with its revision. etcd is asked for its leases and its auth status. What either leaves out
+//! is recorded as a gap. etcd withholds passwords, so any change of its users or roles takes a full backup.
 
 use super::cluster::Member;
 use super::journal::{Journal, Poll};
 use super::leases::{self, RecordedLeases};
-use super::passwords;
+use crate::format::name::Lack;
 use crate::format::record::{BucketRow, MetadataChanges};
-use crate::format::rows::{MetadataRows, auth_rows};
+use crate::format::rows::MetadataRows;
 use crate::format::{BackedUpAuthStatus, BackupPosition};
-use crate::limits::POLL_INTERVAL;
 use crate::safeguard::Safeguard;
 use crate::{Error, Recipients, Result};
-use ringd_client::proto::admin::{MetadataChange, MetadataChangesResponse, Witness};
+use ringd_client::proto::admin::{MetadataChange, MetadataChangesResponse, ReplicatedLease, Witness};
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
-use tracing::debug;
-
-/// The time limit for reading etcd's users and roles.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a longer time without a poll, it is unknown at which revision etcd's users and roles have changed.
-const POLL_GAP_MAX: Duration = POLL_INTERVAL.saturating_mul(3);
+use tokio::time::Instant;
 
 #[derive(Default)]
 pub(crate) struct MetadataTracker {
     leases: RecordedLeases,
     /// ringd's users, roles and quotas at the end of the journal.
     reported: Option<MetadataRows>,
-    /// etcd's users and roles at that end, without passwords.
-    listed: Option<MetadataRows>,
-    last_poll: Option<Instant>,
 }
 
 /// A poll, with the metadata that has come with it.
@@ -41,12 +31,10 @@ pub(crate) struct Reading {
 }
 
 pub(crate) enum Source {
-    Ringd {
-        response: Box<MetadataChangesResponse>,
-        received: Instant,
-    },
-    /// The users and roles, if they were needed and could be read.
-    Etcd(Option<MetadataRows>),
+    Ringd(Box<MetadataChangesResponse>),
+    Etcd,
+    /// etcd after an interruption, with its leases if they could be read.
+    ResumedEtcd(Option<Vec<ReplicatedLease>>),
 }
 
 pub(super) fn rows_of(change: &MetadataChange) -> impl Iterator<Item = BucketRow> {
@@ -58,8 +46,13 @@ pub(super) fn rows_of(change: &MetadataChange) -> impl Iterator<Item = BucketRow
 }
 
 impl MetadataTracker {
-    /// Polls a member for what follows `position`. `is_new` says that this is the first poll of its connection.
-    pub(super) async fn read(&self, member: &dyn Member, position: &BackupPosition, is_new: bool) -> Result<Reading> {
+    /// Polls a member for what follows `position`. `is_resumed` says that this is the first poll after an interruption.
+    pub(super) async fn read(
+        &self,
+        member: &dyn Member,
+        position: &BackupPosition,
+        is_resumed: bool,
+    ) -> Result<Reading> {
         let started = Instant::now();
         let status = member.status(position.compact_revision).await?;
         let after = (position.last_witness).map(|(index, request_id)| Witness { index, request_id });
@@ -73,49 +66,55 @@ impl MetadataTracker {
                     auth_revision: response.auth_revision,
                     auth_enabled: response.auth_enabled,
                 };
-                let response = Box::new(response);
-                let received = Instant::now();
-                (auth, Source::Ringd { response, received })
+                (auth, Source::Ringd(Box::new(response)))
             }
-            None => {
-                let auth = member.auth_status().await?;
-                let is_needed = is_new || position.auth != Some(auth);
-                let listed = if is_needed { list(member, auth).await } else { None };
-                (auth, Source::Etcd(listed))
-            }
+            None if is_resumed => (
+                member.auth_status().await?,
+                Source::ResumedEtcd(leases::read_all(member).await),
+            ),
+            None => (member.auth_status().await?, Source::Etcd),
         };
-        let poll = Poll { started, status, auth };
+        let poll = Poll {
+            started,
+            status,
+            auth,
+            received: Instant::now(),
+        };
         Ok(Reading { poll, source })
     }
 
-    /// Whether etcd has only roles, and the same ones as before, so that no password can differ.
-    pub(super) fn has_same_roles_only(&self, listed: &MetadataRows) -> bool {
-        let is_user = |row: BucketRow| row.bucket == ringd_state_machine::state::backend::names::AUTH_USERS;
-        self.listed.as_ref() == Some(listed) && !listed.rows().any(is_user)
-    }
-
-    /// Appends a reading's changes to the journal.
-    pub(super) fn record(&mut self, journal: &mut Journal<'_>, reading: Reading, recipients: &Recipients) {
-        let Reading { poll, source } = reading;
-        let last_poll = self.last_poll.replace(poll.started);
-        match source {
-            Source::Ringd { response, received } => {
-                self.record_reported(journal, *response, received, recipients);
-                journal.take_named_leases();
-                self.listed = None;
-            }
-            Source::Etcd(listed) => {
-                let is_prompt = last_poll.is_some_and(|last| poll.started - last <= POLL_GAP_MAX);
-                self.record_listed(journal, &poll, listed, is_prompt);
-                self.reported = None;
-            }
+    /// Appends a reading's gaps and changes to the journal. Returns its poll, with the last revision that it has seen.
+    pub(super) fn record(&mut self, journal: &mut Journal<'_>, reading: Reading, recipients: &Recipients) -> Poll {
+        let Reading { mut poll, source } = reading;
+        if let Source::Ringd(response) = &source {
+            let seen = response
+                .changes
+                .iter()
+                .chain(&response.state)
+                .map(|change| change.revision);
+            poll.status.revision = seen.fold(poll.status.revision, i64::max);
         }
+        if let Some(lack) = lack_before(journal, &poll, &source) {
+            journal.record_gap(lack, &poll);
+        }
+        match source {
+            Source::Ringd(response) => return self.record_reported(journal, *response, poll, recipients),
+            Source::Etcd => {}
+            Source::ResumedEtcd(alive) => self.leases.resume(journal, alive.as_deref(), &poll),
+        }
+        self.reported = None;
+        journal.set_witness(None);
+        if journal.position().auth != Some(poll.auth) {
+            journal.record_gap(Lack::Users, &poll);
+            journal.set_accounts(poll.auth, None);
+        }
+        poll
     }
 
-    /// Polls the leases, unless the member reports them.
-    pub(super) async fn poll_leases(&mut self, journal: &RefCell<Journal<'_>>, member: &dyn Member) {
+    /// Polls the leases after a poll has found `revision`, unless the member reports them.
+    pub(super) async fn poll_leases(&mut self, journal: &RefCell<Journal<'_>>, member: &dyn Member, revision: i64) {
         if self.reported.is_none() {
-            self.leases.poll(journal, member).await;
+            self.leases.poll(journal, member, revision).await;
         }
     }
 
@@ -123,9 +122,9 @@ impl MetadataTracker {
         &mut self,
         journal: &mut Journal<'_>,
         response: MetadataChangesResponse,
-        received: Instant,
+        poll: Poll,
         recipients: &Recipients,
-    ) {
+    ) -> Poll {
         let mut rows = self.reported.take().unwrap_or_default();
         let mut has_changed = false;
         for change in &response.changes {
@@ -138,8 +137,8 @@ impl MetadataTracker {
             self.leases.note(&changes);
             rows.apply(&changes);
             has_changed |= !changes.rows.is_empty();
-            let applied = received.checked_sub(Duration::from_micros(change.age_us));
-            journal.append_metadata(changes, applied.unwrap_or(received));
+            let applied = poll.received.checked_sub(Duration::from_micros(change.age_us));
+            journal.append_metadata(changes, applied.unwrap_or(poll.received));
         }
         if let Some(state) = &response.state {
             rows = rows_of(state).collect();
@@ -147,21 +146,24 @@ impl MetadataTracker {
             if response.is_continued {
                 self.leases.adopt(&state.leases);
             } else {
-                let changes = self.changes_to(journal, state, &rows, recipients);
-                journal.append_metadata(changes, received);
+                let changes = self.changes_to(journal.position(), state, &rows, recipients);
+                journal.append_metadata(changes, poll.received);
             }
         }
         if has_changed {
             journal.set_accounts(rows.auth(), Some(rows.digests(recipients)));
         }
         journal.set_witness(response.witness);
+        journal.set_leases(None);
+        journal.take_named_leases();
         self.reported = Some(rows);
+        poll
     }
 
     /// The record that brings the journal to a state of ringd, if the changes that led to it are unknown.
     fn changes_to(
         &mut self,
-        journal: &mut Journal<'_>,
+        position: &BackupPosition,
         state: &MetadataChange,
         rows: &MetadataRows,
         recipients: &Recipients,
@@ -169,55 +171,30 @@ impl MetadataTracker {
         let mut changes = self.leases.changes_to(&state.leases);
         self.leases.note(&changes);
         changes.revision = state.revision;
-        let position = journal.position();
-        let has_same_auth = position.auth == Some(rows.auth());
-        let has_same_rows = position.rows.as_ref().map(|known| *known == rows.digests(recipients));
-        if (!has_same_auth || has_same_rows == Some(false)) && Safeguard::MissedChanges.is_enabled() {
-            journal.count_auth_change();
-        }
-        if !has_same_auth || has_same_rows != Some(true) {
+        if position.auth != Some(rows.auth()) || position.rows != Some(rows.digests(recipients)) {
             changes.rows = rows_of(state).collect();
             changes.has_all_accounts = true;
         }
         changes
     }
-
-    fn record_listed(&mut self, journal: &mut Journal<'_>, poll: &Poll, listed: Option<MetadataRows>, is_prompt: bool) {
-        journal.set_witness(None);
-        if journal.position().auth == Some(poll.auth) {
-            self.listed = listed.or(self.listed.take());
-            return;
-        }
-        let earlier = std::mem::replace(&mut self.listed, listed);
-        match earlier.as_ref().zip(self.listed.as_ref()) {
-            Some((old, new)) if is_prompt && passwords::are_unchanged(old, new) => {
-                let mut changes = MetadataChanges {
-                    revision: poll.status.revision,
-                    rows: new.changes_since(old),
-                    lacks_passwords: true,
-                    auth_changes: journal.position().auth_changes,
-                    ..Default::default()
-                };
-                changes.rows.extend(auth_rows(poll.auth));
-                journal.append_metadata(changes, Instant::now());
-            }
-            _ => journal.count_auth_change(),
-        }
-        journal.set_accounts(poll.auth, None);
-    }
 }
 
-/// Reads the users and roles that etcd has with the status `auth`.
-async fn list(member: &dyn Member, auth: BackedUpAuthStatus) -> Option<MetadataRows> {
-    if !auth.has_had_users() {
-        return Some(MetadataRows::from_iter(auth_rows(auth)));
-    }
-    let read = async {
-        let rows = member.accounts().await?;
-        let is_consistent = member.auth_status().await? == auth;
-        Ok::<_, Error>(rows.filter(|_| is_consistent))
+/// What the backup does not know about the time between the journal's last poll and `poll`, apart from etcd's users.
+fn lack_before(journal: &Journal<'_>, poll: &Poll, source: &Source) -> Option<Lack> {
+    let position = journal.position();
+    let (is_missed, has_changes) = match source {
+        Source::Ringd(response) => (!response.is_continued, !response.changes.is_empty()),
+        Source::Etcd => (false, false),
+        Source::ResumedEtcd(alive) => {
+            let digest = alive
+                .as_ref()
+                .map(|alive| leases::digest(alive.iter().map(|lease| (lease.id, lease.ttl))));
+            (digest.is_none() || digest != position.leases, false)
+        }
     };
-    let read = timeout(LISTING_TIMEOUT, read).await.ok()?;
-    let rows = read.inspect_err(|error| debug!(%error, "failed to read the users and roles"));
-    Some(rows.ok()??.into_iter().chain(auth_rows(auth)).collect())
+    if is_missed && Safeguard::MissedChanges.is_enabled() {
+        return Some(Lack::Metadata);
+    }
+    let has_changed = has_changes || poll.status.revision > position.polled;
+    (has_changed && journal.is_interrupted(poll.received)).then_some(Lack::Times)
 }

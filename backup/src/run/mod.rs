@@ -25,7 +25,6 @@ mod leases;
 mod metadata;
 pub(crate) mod metrics;
 mod owner;
-mod passwords;
 pub(crate) mod progress;
 mod proof;
 pub(crate) mod reader;
@@ -37,6 +36,7 @@ pub(crate) mod spool;
 mod startup;
 mod uploader;
 
+use crate::limits::CALL_TIMEOUT;
 use crate::{BackupTarget, Error, Identities, Recipients, Result, Timestamp};
 use clock::Clock;
 use follower::Follower;
@@ -44,11 +44,13 @@ use grpc::GrpcConnection;
 use metrics::{Metrics, StatusPages};
 use ringd_client::Client;
 use session::{BackupContext, BackupUploadSession};
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 /// The time limit for uploading the queued backup segments after a stop signal.
@@ -125,14 +127,24 @@ async fn run_session(
     let follower = Follower::new(session);
     // The uploader is not cancelled when the other tasks end, so that no upload is abandoned.
     let mut uploads = pin!(uploader::run(session));
+    let is_stopped = Cell::new(false);
+    // The revisions since the last poll are not whole without another.
+    let stop_after_poll = async {
+        stop.as_mut().await;
+        is_stopped.set(true);
+        let link = session.state().link;
+        if let Some(link) = link {
+            let _ = timeout(CALL_TIMEOUT, full::confirm(session, link, Instant::now())).await;
+        }
+    };
     let mut reason = tokio::select! {
         biased;
-        () = &mut stop => None,
+        () = stop_after_poll => None,
         result = &mut uploads => return result.map(|()| None),
         error = scheduler::run(session) => return Err(error),
         never = proof::run(session) => match never {},
         // The follower is last, because under load it is always ready and would use up the runtime's budget.
-        reason = follower.run() => Some(reason),
+        reason = follower.run() => (!is_stopped.get()).then_some(reason),
     };
     follower.disconnect();
     session.close();
@@ -148,8 +160,6 @@ async fn run_session(
         location: session.context.target.url().to_string(),
         cause: "timed out; the next run reads them from the cluster again".to_string(),
     };
-    tokio::time::timeout(SHUTDOWN_TIMEOUT, uploads)
-        .await
-        .map_err(timed_out)??;
+    timeout(SHUTDOWN_TIMEOUT, uploads).await.map_err(timed_out)??;
     Ok(reason)
 }

@@ -12,7 +12,7 @@ use super::failure_log::FailureLog;
 use super::reader::{poll, while_connected};
 use super::scheduler;
 use super::session::BackupContext;
-use crate::catalog::{self, BackupTimeline, newest_position};
+use crate::catalog::{BackupTimeline, Extent, listing, newest_position};
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY};
 use crate::{Error, Result};
@@ -37,12 +37,10 @@ pub(super) async fn check(context: &BackupContext, timelines: &[BackupTimeline])
     {
         return Ok(());
     }
-    // The cluster may be down for long, and the alerts need the backup's age meanwhile.
     context.metrics.target_up.set(1);
-    scheduler::correct_age(context, timelines).await?;
     let (url, owner) = (context.target.url(), end.cluster_id);
     let flushes = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * options.flush_interval);
-    let problem = match compare(context, end).await {
+    let problem = match compare(context, end).await? {
         Cluster::Other(id) => format!("{url} holds the backup of cluster {owner:x}, but this is cluster {id:x}"),
         Cluster::Diverged if is_being_written(context, end, flushes).await? => {
             format!("another process is backing up a cluster with the same ID, but other keys or recipients, to {url}")
@@ -71,15 +69,19 @@ enum Cluster {
 }
 
 /// Tries the endpoints in turn until one responds.
-async fn compare(context: &BackupContext, end: &BackupPosition) -> Cluster {
+async fn compare(context: &BackupContext, end: &BackupPosition) -> Result<Cluster> {
     let mut failures = FailureLog::default();
     loop {
-        match compare_member(context, end).await {
-            Ok(cluster) => return cluster,
-            Err(error) if failures.is_due() => {
-                warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
-            }
-            Err(_) => {}
+        let error = match compare_member(context, end).await {
+            Ok(cluster) => return Ok(cluster),
+            Err(error) => error,
+        };
+        // The cluster may be down for long, and the alerts need the backup's age meanwhile.
+        if !failures.has_logged() {
+            scheduler::correct_age(context).await?;
+        }
+        if failures.is_due() {
+            warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
         }
         context.metrics.cluster_errors.add(1);
         context.endpoint.set(context.endpoint.get() + 1);
@@ -118,7 +120,7 @@ async fn is_being_written(context: &BackupContext, end: &BackupPosition, wait: D
     let deadline = Instant::now() + wait;
     while Instant::now() < deadline {
         sleep(POLL_INTERVAL.min(wait)).await;
-        if newest_position(&catalog::load_any(&context.target).await?) != Some(end) {
+        if newest_position(&listing::load_newest(&context.target, Extent::Head).await?) != Some(end) {
             return Ok(true);
         }
     }

@@ -64,6 +64,7 @@ pub(crate) async fn poll(member: &dyn Member, compact_revision: i64) -> Result<P
         started: Instant::now(),
         status: member.status(compact_revision).await?,
         auth: member.auth_status().await?,
+        received: Instant::now(),
     })
 }
 

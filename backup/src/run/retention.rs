@@ -7,199 +7,304 @@
 //! Another cluster's timelines stay whole, unless the operator has named that cluster as replaced.
 //!
 //! A target can lock objects for longer than the retention period. They are deleted oldest first, up to a refusal.
+//!
+//! Each timeline is listed from its oldest object, and only as far as its objects have expired. A pass also finds when
+//! the next objects will expire, and nothing is listed until then.
 
 use super::claim;
-use super::session::BackupContext;
-use crate::catalog::{BackupTimeline, ListedBackupFile, newest_position};
+use super::session::{BackupContext, BackupUploadSession};
+use crate::catalog::listing::{self, TimelineObject};
+use crate::catalog::{BackupTimeline, Extent, newest_position};
 use crate::format::Runtime;
-use crate::format::name::{self, FullBackupName};
-use crate::limits::PREFETCH_SEGMENTS;
+use crate::format::name::{self, FullBackupName, HeadName};
+use crate::limits::{PAGE_OBJECTS, PREFETCH_SEGMENTS};
 use crate::safeguard::Safeguard;
 use crate::{Error, Result};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::ready;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// Removes expired backup objects. A timeline is removed entirely only if a later one is `restorable`.
-pub(super) async fn apply(
-    context: &BackupContext,
-    mut timelines: Vec<BackupTimeline>,
-    restorable: Option<&str>,
-) -> Result<()> {
-    remove_superseded(context, &timelines).await?;
-    let is_locked = context.locked_until.get() > Some(Instant::now());
-    let Some(retention) = context.options.retention.filter(|_| !is_locked) else {
+/// This many of the newest heads stay. A store looks past the first name of a listing to tell whether there are more,
+/// and would otherwise search all deleted heads for one.
+const KEPT_HEADS: u64 = 3;
+
+/// One pass over a target.
+struct Pass<'a> {
+    context: &'a BackupContext,
+    retention: Duration,
+    /// The time until the next pass. Whatever is written later expires later than one retention period from now.
+    pause: Cell<Duration>,
+}
+
+/// Removes the lower claims, and the heads of this session that newer ones have superseded. It knows their names.
+pub(super) async fn remove_superseded(session: &BackupUploadSession<'_>) -> Result<()> {
+    let context = session.context;
+    let Some(own) = context.claim.name() else { return Ok(()) };
+    let lower = claim::list(&context.target)
+        .await?
+        .into_iter()
+        .filter(|claim| *claim < own);
+    unless_locked(delete(context, stream::iter(lower).map(|claim| Ok(claim.path()))).await)?;
+    let heads = session.state().heads.clone();
+    for count in heads.start..heads.end.saturating_sub(KEPT_HEADS) {
+        let head = HeadName {
+            claim: own,
+            count,
+            is_descending: true,
+        };
+        if !unless_locked(context.target.delete(&head.path(&session.timeline)).await)? {
+            break;
+        }
+        session.state().heads.start = count + 1;
+    }
+    Ok(())
+}
+
+/// Removes expired objects. A timeline is removed entirely only if a later one is `restorable`.
+pub(super) async fn apply(context: &BackupContext, restorable: Option<&str>) -> Result<()> {
+    let started = Instant::now();
+    let Some(retention) = context
+        .options
+        .retention
+        .filter(|_| started >= context.next_retention.get())
+    else {
         return Ok(());
     };
+    let pass = Pass {
+        context,
+        retention,
+        pause: Cell::new(retention),
+    };
+    let timelines = listing::load_back_to(&context.target, Extent::Head, |_| false).await?;
     let restorable = timelines.iter().position(|timeline| Some(&*timeline.id) == restorable);
     let own = newest_position(&timelines).map(|position| position.cluster_id);
-    let is_foreign = |id: &u64| Some(*id) != own && !context.options.replaced_clusters.contains(id);
-    for index in 0..timelines.len() {
-        if let Some(id) = timelines[index].cluster_id().filter(is_foreign) {
-            if context.kept_clusters.borrow_mut().insert(id) {
-                let cluster = format!("{id:x}");
-                warn!(
-                    cluster,
-                    "keeping another cluster's timelines; --replaces-cluster lets them expire"
-                );
-            }
+    for (index, timeline) in timelines.iter().enumerate() {
+        if !pass.is_own(timeline, own) {
             continue;
         }
-        let is_expired =
-            Some(index) < restorable && has_expired(context, &timelines[index], &timelines[index + 1..], retention);
-        let timeline = &mut timelines[index];
-        let removed = if is_expired {
+        let is_expired = pass.has_expired(timeline, &timelines[index + 1..]);
+        if is_expired && Some(index) >= restorable {
+            pass.repeat_within(Duration::ZERO);
+        }
+        let removed = if is_expired && Some(index) < restorable {
             remove(context, timeline, None).await
-        } else if let Some(base) = verified_base(context, timeline, retention).await? {
+        } else if let Some(base) = pass.verified_base(&timeline.id).await? {
             remove(context, timeline, Some(base)).await
         } else {
             Ok(())
         };
         if let Err(error @ Error::Undeletable { .. }) = removed {
-            // Each attempt reads a full backup.
-            let retry_in = retention / 10;
+            let retry_in = pass.retry_delay();
             warn!(%error, ?retry_in, "keeping expired objects, which are locked unless a permission is missing");
             context.metrics.refused_deletions.add(1);
-            context.locked_until.set(Instant::now().checked_add(retry_in));
+            pass.repeat_within(retry_in);
         } else {
             removed?;
         }
     }
+    context
+        .next_retention
+        .set(started.checked_add(pass.pause.get()).unwrap_or(started));
     Ok(())
 }
 
-/// Removes the heads and claims that newer ones have superseded.
-async fn remove_superseded(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
-    let claims = claim::list(&context.target).await?;
-    let lower = claims.iter().filter(|claim| Some(**claim) < context.claim.name());
-    let mut groups = vec![Vec::from_iter(lower.map(|claim| claim.path()))];
-    for timeline in timelines.iter().filter(|timeline| timeline.head.is_some()) {
-        let older = timeline.heads.split_last().map_or(&[][..], |(_, older)| older);
-        groups.push(older.iter().map(|head| head.path(&timeline.id)).collect());
+impl Pass<'_> {
+    fn repeat_within(&self, pause: Duration) {
+        self.pause.set(self.pause.get().min(pause));
     }
-    for paths in groups {
-        match delete(context, paths).await {
-            Err(Error::Undeletable { .. }) => {}
-            result => result?,
+
+    /// Each attempt can read a full backup.
+    fn retry_delay(&self) -> Duration {
+        self.retention / 10
+    }
+
+    /// Whether both ages have reached `period`. Otherwise the next pass is due when they may have.
+    fn is_older(&self, period: Duration, by_runtime: Duration, by_clock: Duration) -> bool {
+        if by_runtime < period && Safeguard::RuntimeRetention.is_enabled() {
+            self.repeat_within(period - by_runtime);
+        } else if by_clock < period {
+            self.repeat_within(self.retry_delay().min(period - by_clock));
+        } else {
+            return true;
         }
+        false
     }
-    Ok(())
-}
 
-/// Deletes objects in order, up to the first failure.
-async fn delete(context: &BackupContext, paths: impl IntoIterator<Item = String>) -> Result<()> {
-    let deletions = stream::iter(paths).map(async |path| context.target.delete(&path).await);
-    deletions.buffered(PREFETCH_SEGMENTS).try_collect().await
-}
-
-/// Whether even the last state of an ended timeline has expired.
-fn has_expired(
-    context: &BackupContext,
-    timeline: &BackupTimeline,
-    later: &[BackupTimeline],
-    retention: Duration,
-) -> bool {
-    let end = timeline.end();
-    let auth = timeline.head.as_ref().and_then(|head| head.position.auth);
-    let is_empty = end.revision <= 1 && auth.is_some_and(|auth| !auth.has_had_users());
-    let period = match is_empty || timeline.fulls.is_empty() || !Safeguard::TimelineRetention.is_enabled() {
-        true => retention,
-        false => context
-            .options
-            .timeline_retention
-            .unwrap_or(Duration::MAX)
-            .max(retention),
-    };
-    let Some(next) = later.iter().find_map(|timeline| timeline.head.as_ref()) else {
-        return false;
-    };
-    // A timeline without an origin is from an early backup, and so older than the count of the runtime.
-    let ended = next
-        .position
-        .origin
-        .as_ref()
-        .map_or(Runtime(0), |origin| origin.runtime);
-    context.clock.age_of(ended) >= period && context.clock.read().time.since(end.time) >= period
-}
-
-/// The newest intact full backup that is older than the retention period, if there are objects before it. No restore
-/// to a later time needs those. Its checksums are verified first, because nothing can replace it once they are deleted.
-async fn verified_base(
-    context: &BackupContext,
-    timeline: &mut BackupTimeline,
-    retention: Duration,
-) -> Result<Option<FullBackupName>> {
-    let (target, now) = (&context.target, context.clock.read().time);
-    let is_old = |full: &ListedBackupFile<FullBackupName>| now.since(full.name.time) >= retention;
-    let has_older = |timeline: &BackupTimeline, name| objects_before(timeline, Some(name)) != Default::default();
-    if !(timeline.fulls.iter().rfind(|full| is_old(full))).is_some_and(|full| has_older(timeline, full.name)) {
-        return Ok(None);
-    }
-    // Early full backups have no runtime. The newest of them is older than its count, and the others by their times.
-    let mut newest_early = None;
-    for full in timeline.fulls.clone().iter().rev() {
-        let is_base = async {
-            let age = match full.metadata(target, &timeline.id).await?.runtime {
-                Some(runtime) => context.clock.age_of(runtime),
-                None => {
-                    let newest = *newest_early.get_or_insert(full.name.time);
-                    context.clock.age_of(Runtime(0)) + newest.since(full.name.time)
-                }
-            };
-            let is_expired = is_old(full) && (age >= retention || !Safeguard::RuntimeRetention.is_enabled());
-            match is_expired && has_older(timeline, full.name) {
-                true => full.verify(target, &timeline.id).await.map(|_| true),
-                false => Ok(false),
-            }
+    /// Whether a timeline is known to be of the cluster `own`, or of one that it has replaced.
+    fn is_own(&self, timeline: &BackupTimeline, own: Option<u64>) -> bool {
+        let context = self.context;
+        if let Some(error) = timeline.damaged.values().next() {
+            warn!(error, "failed to read whose timeline this is; keeping it");
+            self.repeat_within(self.retry_delay());
+            return false;
+        }
+        let is_foreign = |id: &u64| Some(*id) != own && !context.options.replaced_clusters.contains(id);
+        let Some(id) = timeline.cluster_id().filter(is_foreign) else {
+            return true;
         };
-        match is_base.await {
-            Ok(true) => return Ok(Some(full.name)),
-            Ok(false) => {}
-            Err(error) => {
-                warn!(%error, "failed to verify a full backup; keeping the objects before it");
-                timeline.mark_damaged(error)?;
+        if context.kept_clusters.borrow_mut().insert(id) {
+            let cluster = format!("{id:x}");
+            warn!(
+                cluster,
+                "keeping another cluster's timelines; --replaces-cluster lets them expire"
+            );
+        }
+        false
+    }
+
+    /// Whether even the last state of an ended timeline has expired.
+    fn has_expired(&self, timeline: &BackupTimeline, later: &[BackupTimeline]) -> bool {
+        let (clock, options) = (&self.context.clock, &self.context.options);
+        let Some(next) = later.iter().find_map(|timeline| timeline.head.as_ref()) else {
+            return false;
+        };
+        let end = timeline.end();
+        let auth = timeline.head.as_ref().and_then(|head| head.position.auth);
+        let is_empty = end.revision <= 1 && auth.is_some_and(|auth| !auth.has_had_users());
+        let period = if is_empty || timeline.first_full().is_none() || !Safeguard::TimelineRetention.is_enabled() {
+            self.retention
+        } else {
+            options.timeline_retention.unwrap_or(Duration::MAX).max(self.retention)
+        };
+        // A timeline without an origin is from an early backup, and so older than the count of the runtime.
+        let ended = next
+            .position
+            .origin
+            .as_ref()
+            .map_or(Runtime(0), |origin| origin.runtime);
+        self.is_older(period, clock.age_of(ended), clock.read().time.since(end.time))
+    }
+
+    /// The newest intact full backup that is older than the retention period, if there are objects before it. No restore
+    /// to a later time needs those. Its checksums are verified first, because nothing can replace it once they are gone.
+    async fn verified_base(&self, timeline: &str) -> Result<Option<FullBackupName>> {
+        let (target, clock) = (&self.context.target, &self.context.clock);
+        let mut objects = listing::objects(target, timeline, "");
+        let mut oldest = None;
+        let mut expired = Vec::new();
+        while let Some(object) = objects.try_next().await? {
+            let first = *oldest.get_or_insert(object);
+            let TimelineObject::Full(full) = object else { continue };
+            let by_clock = clock.read().time.since(full.name.time);
+            let by_runtime = match full.metadata(target, timeline).await {
+                // An early full backup has no runtime, and is older than its count.
+                Ok(metadata) => clock.age_of(metadata.runtime.unwrap_or_default()),
+                Err(Error::Damaged { .. }) => by_clock,
+                Err(error) => return Err(error),
+            };
+            if self.is_older(self.retention, by_runtime, by_clock) {
+                expired.extend(is_before(&first, Some(full.name)).then_some(full));
+            } else if by_runtime < self.retention {
+                break;
             }
         }
+        expired.sort_by_key(|full| full.name);
+        for full in expired.iter().rev() {
+            match full.verify(target, timeline).await {
+                Ok(_) => return Ok(Some(full.name)),
+                Err(error @ Error::Damaged { .. }) => {
+                    warn!(%error, "failed to verify a full backup; keeping the objects before it");
+                    self.repeat_within(self.retry_delay());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
     }
-    Ok(None)
+}
+
+/// Whether no restore from the full backup `base` or a later one needs an object. Without a base, none is needed.
+fn is_before(object: &TimelineObject, base: Option<FullBackupName>) -> bool {
+    base.is_none_or(|base| match object {
+        TimelineObject::Full(full) => full.name < base,
+        TimelineObject::Segment(segment) => segment.name.sequence < base.sequence,
+    })
+}
+
+fn objects_before<'a>(
+    context: &'a BackupContext,
+    timeline: &'a str,
+    base: Option<FullBackupName>,
+) -> impl Stream<Item = Result<TimelineObject>> + Unpin {
+    let is_near = move |object: &TimelineObject| ready(Ok(base.is_none_or(|base| object.sequence() <= base.sequence)));
+    let objects = listing::objects(&context.target, timeline, "").try_take_while(is_near);
+    objects.try_filter(move |object| ready(is_before(object, base)))
 }
 
 /// Removes the objects before the full backup `base`, or the whole timeline if `base` is `None`.
-async fn remove(context: &BackupContext, timeline: &BackupTimeline, base: Option<FullBackupName>) -> Result<()> {
+async fn remove(context: &BackupContext, timeline: &BackupTimeline, mut base: Option<FullBackupName>) -> Result<()> {
     context.claim.check(&context.target).await?;
-    let (fulls, segments) = objects_before(timeline, base);
+    let id = &timeline.id;
+    let mut full_backups = 0;
+    let mut refusal = Ok(());
     // Full backups go first, so that an interruption leaves no full backup without its segments.
-    for (path, full) in fulls.iter().zip(&timeline.fulls) {
-        if let Err(error) = context.target.delete(path).await {
-            if matches!(error, Error::Undeletable { .. }) {
-                delete(context, objects_before(timeline, Some(full.name)).1).await?;
+    let mut objects = objects_before(context, id, base);
+    while let Some(object) = objects.try_next().await? {
+        let TimelineObject::Full(full) = object else { continue };
+        refusal = context.target.delete(&full.name.path(id)).await;
+        match refusal {
+            Ok(()) => full_backups += 1,
+            Err(Error::Undeletable { .. }) => {
+                base = Some(full.name);
+                break;
             }
-            return Err(error);
+            Err(error) => return Err(error),
         }
     }
-    delete(context, segments.iter().cloned()).await?;
-    if base.is_none() {
-        delete(context, [name::format_1_head(&timeline.id)]).await?;
-        delete(context, timeline.heads.iter().map(|head| head.path(&timeline.id))).await?;
+    let paths = objects_before(context, id, base).try_filter_map(|object| match object {
+        TimelineObject::Segment(segment) => ready(Ok(Some(segment.name.path(id)))),
+        TimelineObject::Full(_) => ready(Ok(None)),
+    });
+    let segments = delete(context, paths).await?;
+    refusal?;
+    if base.is_some() {
+        remove_old_heads(context, timeline).await?;
+    } else {
+        context.target.delete(&name::format_1_head(id)).await?;
+        delete(
+            context,
+            listing::heads(&context.target, id, "", PAGE_OBJECTS).map_ok(|head| head.path(id)),
+        )
+        .await?;
     }
-    let (full_backups, segments) = (fulls.len(), segments.len());
-    info!(
-        timeline = timeline.id,
-        full_backups, segments, "removed expired objects"
-    );
+    info!(timeline = id, full_backups, segments, "removed expired objects");
     Ok(())
 }
 
-/// The paths of the full backups and of the segments that are older than the full backup `base`, or all paths if `base`
-/// is `None`.
-fn objects_before(timeline: &BackupTimeline, base: Option<FullBackupName>) -> (Vec<String>, Vec<String>) {
-    let fulls = timeline.fulls.iter().map(|full| full.name);
-    let fulls = fulls.filter(|name| base.is_none_or(|base| *name < base));
-    let segments = timeline.segments.iter().map(|segment| segment.name);
-    let segments = segments.filter(|name| base.is_none_or(|base| name.sequence < base.sequence));
-    (
-        fulls.map(|name| name.path(&timeline.id)).collect(),
-        segments.map(|name| name.path(&timeline.id)).collect(),
-    )
+/// Removes the superseded heads that earlier processes have left. After a refusal, those of that claim stay.
+async fn remove_old_heads(context: &BackupContext, timeline: &BackupTimeline) -> Result<()> {
+    let locked = RefCell::new(BTreeSet::new());
+    let heads = listing::heads(&context.target, &timeline.id, "", PAGE_OBJECTS);
+    let removals = heads.map_ok(async |head| {
+        let is_old = Some(head) < timeline.head_name && Some(head.claim) != context.claim.name();
+        if is_old
+            && !locked.borrow().contains(&head.claim)
+            && !unless_locked(context.target.delete(&head.path(&timeline.id)).await)?
+        {
+            locked.borrow_mut().insert(head.claim);
+        }
+        Ok(())
+    });
+    removals.try_buffered(PREFETCH_SEGMENTS).try_collect().await
+}
+
+/// Deletes objects in order, up to the first failure. Returns their number.
+async fn delete(context: &BackupContext, paths: impl Stream<Item = Result<String>>) -> Result<usize> {
+    let deletions = paths.map_ok(async |path| context.target.delete(&path).await);
+    deletions
+        .try_buffered(PREFETCH_SEGMENTS)
+        .try_fold(0, |count, ()| ready(Ok(count + 1)))
+        .await
+}
+
+/// Whether a deletion has succeeded. A refusal is no error.
+fn unless_locked<T>(deletion: Result<T>) -> Result<bool> {
+    match deletion {
+        Err(Error::Undeletable { .. }) => Ok(false),
+        result => result.map(|_| true),
+    }
 }

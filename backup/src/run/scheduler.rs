@@ -2,7 +2,7 @@
 
 use super::session::{BackupContext, BackupUploadSession, BaseFullBackup};
 use super::{full, retention};
-use crate::catalog::{self, BackupTimeline, users};
+use crate::catalog::{BackupTimeline, Extent, listing};
 use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::convert::Infallible;
@@ -75,26 +75,31 @@ fn reason_for_full(session: &BackupUploadSession<'_>, may_follow_users: bool) ->
     }
 }
 
-/// Lists the backup target to find the newest usable full backup, and removes expired objects.
+/// Lists the newest objects to find a usable full backup, and removes expired objects.
 async fn inspect(session: &BackupUploadSession<'_>) -> Result<()> {
     let context = session.context;
     let read = async || {
-        let timelines = catalog::load_any(&context.target).await?;
-        let current = timelines.iter().find(|timeline| timeline.id == session.timeline);
+        let timeline = BackupTimeline::load(&context.target, &session.timeline, Extent::Latest).await?;
         let known = session.state().base.clone();
-        let base = match current.filter(|_| !session.state().has_damaged_segment) {
-            Some(timeline) => find_base(context, timeline, known).await?,
-            None => None,
+        let is_damaged = session.state().has_damaged_segment;
+        let base = if is_damaged {
+            None
+        } else {
+            find_base(context, &timeline, known).await?
         };
         if base.is_none() || context.metrics.restorable_at().is_none() {
-            correct_age(context, &timelines).await?;
+            correct_age(context).await?;
         }
-        Ok((timelines, base))
+        Ok(base)
     };
-    let (timelines, base) = context.retry(read).await?;
+    let base = context.retry(read).await?;
     let restorable = base.as_ref().map(|_| session.timeline.as_str());
     session.set_base(base);
-    match retention::apply(context, timelines, restorable).await {
+    let removal = async {
+        retention::remove_superseded(session).await?;
+        retention::apply(context, restorable).await
+    };
+    match removal.await {
         Err(error @ Error::Target { .. }) => {
             warn!(%error, "failed to remove expired objects; retrying later");
             context.metrics.target_errors.add(1);
@@ -105,12 +110,14 @@ async fn inspect(session: &BackupUploadSession<'_>) -> Result<()> {
 }
 
 /// Sets the age metric from what the target holds: at startup, and when objects were lost.
-pub(super) async fn correct_age(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
+pub(super) async fn correct_age(context: &BackupContext) -> Result<()> {
+    let has_full = |timeline: &BackupTimeline| !timeline.fulls.is_empty();
+    let timelines = listing::load_back_to(&context.target, Extent::Latest, has_full).await?;
     let newest = (timelines.iter().rev()).find_map(|timeline| Some((&timeline.id, timeline.chains().next_back()?)));
     let mut moment = None;
     if let Some((id, chain)) = newest {
-        moment = match users::last_whole_moment(&context.target, id, chain.full, &chain.segments).await {
-            Ok(before_change) => Some(before_change.unwrap_or(chain.last)),
+        moment = match chain.last_moment_with_users(&context.target, id).await {
+            Ok(before_change) => Some(before_change.unwrap_or(chain.last_poll())),
             Err(Error::Damaged { .. }) => None,
             Err(error) => return Err(error),
         };
@@ -131,11 +138,11 @@ async fn keep_inspecting(session: &BackupUploadSession<'_>) -> Result<Infallible
 
 /// Removes expired backup objects at startup, when the storage is too full for this process to register as its writer.
 pub(super) async fn free_space(context: &BackupContext) -> Result<()> {
-    let timelines = catalog::load_any(&context.target).await?;
+    let timelines = listing::load_newest(&context.target, Extent::Latest).await?;
     context.resume_runtime(&timelines);
     let Some(newest) = timelines.last() else { return Ok(()) };
     let restorable = find_base(context, newest, None).await?.map(|_| newest.id.clone());
-    retention::apply(context, timelines, restorable.as_deref()).await
+    retention::apply(context, restorable.as_deref()).await
 }
 
 async fn find_base(

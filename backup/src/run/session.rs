@@ -15,6 +15,7 @@ use crate::{BackupTarget, Error, Result};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -29,8 +30,8 @@ pub(crate) struct BackupContext {
     pub options: Options,
     pub metrics: Arc<Metrics>,
     pub claim: Claim,
-    /// Until when retention leaves a target alone that has refused a deletion.
-    pub locked_until: Cell<Option<Instant>>,
+    /// Before this instant, retention has nothing to remove.
+    pub next_retention: Cell<Instant>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
     /// The other clusters whose timelines retention has reported as kept.
@@ -55,6 +56,8 @@ pub(crate) struct BackupUploadState {
     pub sealed: Option<SealedPosition>,
     /// The end of the backed-up history, as last recorded in the backup storage.
     pub stored: Option<SealedPosition>,
+    /// The counts of the heads that this session may have stored, and has not removed.
+    pub heads: Range<u64>,
     /// Identifies the time during which one checked member has been followed, within one clock period. `None` while no
     /// member is followed.
     pub link: Option<u64>,
@@ -115,7 +118,7 @@ impl BackupContext {
             options,
             metrics,
             claim: Claim::default(),
-            locked_until: Cell::new(None),
+            next_retention: Cell::new(Instant::now()),
             endpoint: Cell::new(0),
             kept_clusters: RefCell::default(),
         }
@@ -131,7 +134,7 @@ impl BackupContext {
         }
     }
 
-    /// The time between two listings of the backup target.
+    /// The time between two listings of the newest objects.
     pub(super) fn inspection_interval(&self) -> Duration {
         let interval = self.options.retention.map(|retention| retention / 10);
         interval.unwrap_or(Duration::MAX).min(INSPECTION_INTERVAL_MAX)
@@ -169,11 +172,16 @@ impl BackupContext {
 
 impl<'a> BackupUploadSession<'a> {
     pub(super) fn new(context: &'a BackupContext, timeline: String, reason: Option<String>) -> BackupUploadSession<'a> {
+        let first_head = context.claim.head_count() + 1;
+        let state = BackupUploadState {
+            heads: first_head..first_head,
+            ..Default::default()
+        };
         BackupUploadSession {
             context,
             timeline,
             reason,
-            state: RefCell::default(),
+            state: state.into(),
             changed: Notify::new(),
         }
     }
@@ -234,7 +242,7 @@ impl<'a> BackupUploadSession<'a> {
             && let Some(synced_at) = stored.synced_at
             && (base.has_users_of(&stored.position) || !Safeguard::WholeAge.is_enabled())
         {
-            metrics.advance_restorable(synced_at, stored.position.revision);
+            metrics.advance_restorable(synced_at, stored.position.polled);
         }
         self.changed.notify_waiters();
     }

@@ -4,7 +4,8 @@ use super::failure_log::FailureLog;
 use super::session::{BackupContext, BackupUploadSession, SealedPosition};
 use super::{owner, scheduler};
 use crate::access::{self, Obstacle};
-use crate::catalog::{self, BackupTimeline};
+use crate::catalog::{BackupTimeline, Extent, listing};
+use crate::format::name::FullBackupName;
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupPosition, FullBackupMetadata};
 use crate::limits::POLL_INTERVAL;
@@ -35,14 +36,13 @@ pub(super) async fn wait_for_access(client: &Client, context: &BackupContext) {
 
 /// The alerts need the age of an existing backup. Without one it stays infinite, which they report too.
 async fn report_age(context: &BackupContext) {
-    if let Ok(timelines) = catalog::load_any(&context.target).await
-        && scheduler::correct_age(context, &timelines).await.is_ok()
-    {
+    if scheduler::correct_age(context).await.is_ok() {
         context.metrics.target_up.set(1);
     }
 }
 
-/// Returns the session of the newest timeline if that can be resumed, and otherwise of a new one.
+/// Returns the session of the newest timeline if that can be resumed, and otherwise of a new one. It reads only the end
+/// of the target, however much history that keeps.
 pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploadSession<'_>> {
     let next_cleanup = Cell::new(Instant::now());
     let attempt = async || {
@@ -50,7 +50,7 @@ pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploa
         check_encryption(context, &found).await?;
         owner::check(context, &found).await?;
         claim(context, &found, &next_cleanup).await?;
-        let mut timelines = catalog::load_any(&context.target).await?;
+        let mut timelines = listing::load_newest(&context.target, Extent::Tail).await?;
         context.resume_runtime(&timelines);
         match timelines.pop() {
             Some(newest) => resume(context, &newest).await,
@@ -61,11 +61,11 @@ pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploa
 }
 
 async fn list_timelines(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
-    match catalog::load_any(target).await {
+    match listing::load_newest(target, Extent::Head).await {
         // The directory of a first backup does not exist yet.
         Err(Error::Target { .. }) => {
             target.prepare().await?;
-            catalog::load_any(target).await
+            listing::load_newest(target, Extent::Head).await
         }
         loaded => loaded,
     }
@@ -151,7 +151,7 @@ async fn resume<'a>(context: &'a BackupContext, timeline: &BackupTimeline) -> Re
             position,
             synced_at: None,
         });
-        state.newest_full = timeline.fulls.last().map(|full| full.name);
+        state.newest_full = newest_full(timeline);
         state.newest_snapshot = newest_snapshot;
         state.has_damaged_segment = has_damaged_segment;
     });
@@ -182,8 +182,15 @@ async fn stored_position(target: &BackupTarget, timeline: &BackupTimeline) -> Re
     }
 }
 
+fn newest_full(timeline: &BackupTimeline) -> Option<FullBackupName> {
+    timeline.fulls.last().map(|full| full.name).max(timeline.full_of_head())
+}
+
 async fn newest_full_metadata(target: &BackupTarget, timeline: &BackupTimeline) -> Result<Option<FullBackupMetadata>> {
-    let Some(full) = timeline.fulls.last() else {
+    let Some(name) = newest_full(timeline) else {
+        return Ok(None);
+    };
+    let Some(full) = listing::find_full(target, &timeline.id, name).await? else {
         return Ok(None);
     };
     match full.metadata(target, &timeline.id).await {

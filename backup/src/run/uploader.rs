@@ -41,7 +41,8 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
             state.queued_bytes -= bytes.len();
         });
     }
-    let path = context.claim.next_head().path(&session.timeline);
+    let name = context.claim.next_head();
+    let path = name.path(&session.timeline);
     let head = BackupHeadMetadata {
         position: sealed.position.clone(),
         full: full.map(|full| full.path(&session.timeline)),
@@ -52,6 +53,7 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
         .target
         .write(&path, BackupFileEncoder::new(&path, false, &head).finish())
         .await?;
+    session.state().heads.end = name.count + 1;
     session.update(|state| state.stored = Some(sealed));
     Ok(())
 }

@@ -1,16 +1,17 @@
 //! Compares what a backup restores, keeps and reports with the model's record.
 
 use super::world::{Keys, State, Users, World};
-use crate::catalog::{self, BackupTimeline};
+use crate::catalog::{BackupTimeline, Extent, listing};
 use crate::format::name::timeline_number;
 use crate::format::rows::MetadataRows;
+use crate::restore::leases::LeaseTable;
 use crate::restore::plan::RestorePlan;
 use crate::restore::replay::{ReplayedBackupItem, replay};
-use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
+use crate::restore::{RestorePoint, Scope, SourceBackup, StaleUsers};
 use crate::{BackupTarget, Error, Result, Timestamp};
 use prost::Message;
-use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use ringd_client::proto::{KeyValue, User};
 use ringd_state_machine::state::backend::names;
 use std::collections::BTreeMap;
@@ -19,14 +20,14 @@ use tokio::time::Instant;
 
 pub(super) const RETENTION: Duration = Duration::from_secs(100);
 pub(super) const TIMELINE_RETENTION: Duration = Duration::from_secs(250);
-/// Users are polled, so restored users may be this much older than the restored keys.
-const USERS_LAG: Duration = Duration::from_secs(3);
+/// A poll that is under way can end this long after a partition has begun.
+const POLL_LAG: Duration = Duration::from_secs(3);
 /// The backup notices a clock step within this time, and counts it to both clock periods.
 const STEP_LAG: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// A restored revision has keys and users that the cluster had together.
+    /// A restored revision has keys and metadata that the cluster had together, and a refused one is in a listed gap.
     Revision,
     /// A time that was backed up within the retention period gives its state, unless the clock made it ambiguous.
     Time,
@@ -38,7 +39,7 @@ pub(crate) enum Check {
     Age,
     /// Without faults the backup catches up, keeps its timeline, and removes what has expired.
     Liveness,
-    /// On ringd, each revision restores with exactly the users that the cluster last had with it.
+    /// On ringd, each revision restores with exactly the metadata that the cluster last had with it.
     Exact,
     /// A proof fails only if the target is damaged.
     Proof,
@@ -87,14 +88,28 @@ pub(crate) struct SeenTimelines(BTreeMap<String, Instant>);
 
 fn summary(restored: &Result<(State, Vec<String>)>) -> String {
     match restored {
-        Ok((state, _)) => format!("revision {} with the users {:?}", state.revision, state.users),
+        Ok((state, _)) => format!(
+            "revision {} with {:?}",
+            state.revision,
+            (&state.users, &state.leases, state.quota)
+        ),
         Err(error) => error.to_string(),
     }
 }
 
+/// etcd's leases are polled, so only a sample compares them.
+fn is_same(world: &World, restored: &State, real: &State) -> bool {
+    let has_same_leases = restored.leases == real.leases || !world.is_ringd;
+    restored.revision == real.revision
+        && restored.users == real.users
+        && restored.quota == real.quota
+        && has_same_leases
+        && restored.keys == real.keys
+}
+
 impl Inspection {
     pub(super) async fn of(target: BackupTarget) -> Inspection {
-        let timelines = catalog::load_any(&target).await.unwrap();
+        let timelines = listing::load_back_to(&target, Extent::All, |_| false).await.unwrap();
         Inspection { target, timelines }
     }
 
@@ -103,7 +118,7 @@ impl Inspection {
     }
 
     /// The restored state, and the warnings.
-    async fn restore(
+    pub(super) async fn restore(
         &self,
         timeline: Option<&BackupTimeline>,
         point: RestorePoint,
@@ -115,11 +130,12 @@ impl Inspection {
             timeline: timeline.map(|timeline| timeline.id.clone()),
         };
         let read = async |plan: &RestorePlan| {
-            source.check_users(plan, stale_users).await?;
+            let mut leases = LeaseTable::default();
             let mut keys = Keys::new();
             let mut rows = MetadataRows::default();
             let visit = |item: ReplayedBackupItem<'_>| {
                 item.update_rows(&mut rows);
+                leases.visit(&item);
                 if let ReplayedBackupItem::Version(version) = item {
                     let pair = KeyValue::decode(version.stored).unwrap();
                     keys.remove(&pair.key);
@@ -131,33 +147,63 @@ impl Inspection {
             let users = rows.rows().filter(|row| row.bucket == names::AUTH_USERS);
             let password = |value| User::decode(value).unwrap().password[0];
             let users = Users::from_iter(users.map(|row| (row.key[0], password(row.value))));
-            Ok((keys.into(), users))
-        };
-        let (outcome, (keys, users)) = source.with_plan(point, read).await?;
-        let revision = outcome.revision;
-        Ok((State { revision, keys, users }, outcome.warnings))
-    }
-
-    pub(super) async fn check_revision(&self, world: &World, random: &mut StdRng) -> Result<(), Violation> {
-        let timelines: Vec<_> = self.restorable().collect();
-        let Some(timeline) = timelines.get(random.random_range(0..timelines.len().max(1))) else {
-            return Ok(());
-        };
-        let (first, last) = (timeline.fulls[0].name.revision, timeline.end().revision);
-        let revision = random.random_range(first..=last).max(random.random_range(first..=last));
-        let restored = self.restore(Some(timeline), RestorePoint::Revision(revision), StaleUsers::Refuse);
-        let restored = restored.await;
-        let is_real = |(state, _): &(State, _)| {
-            let has_keys = |(.., other): &(_, _, &State)| other.revision == revision && other.keys == state.keys;
-            world.lifetimes().filter(has_keys).any(|(start, end, _)| {
-                let mut near = (world.lifetimes()).filter(|(from, to, _)| *from <= end && *to + USERS_LAG >= start);
-                near.any(|(.., other)| other.users == state.users)
+            Ok(State {
+                revision: plan.summary.revision,
+                keys: keys.into(),
+                users,
+                leases: leases.finish().0.iter().map(|lease| (lease.id, lease.ttl)).collect(),
+                quota: rows.get(names::CLUSTER, names::QUOTAS).map(|value| value[0]),
             })
         };
-        let is_valid = matches!(restored, Err(Error::StaleUsers { .. })) || restored.as_ref().is_ok_and(is_real);
-        ensure(is_valid, Check::Revision, || {
-            format!("revision {revision} gave {}", summary(&restored))
-        })
+        let (outcome, state) = source.with_plan(point, Scope::All(stale_users), read).await?;
+        Ok((state, outcome.warnings))
+    }
+
+    /// Restores one revision, or all of them, and the latest moment.
+    pub(super) async fn check_revisions(&self, world: &World, random: Option<&mut StdRng>) -> Result<(), Violation> {
+        let mut moments = Vec::new();
+        for timeline in self.restorable() {
+            let revisions = timeline.fulls[0].name.revision..=timeline.end().revision;
+            moments.extend(revisions.map(|revision| (timeline, RestorePoint::Revision(revision))));
+        }
+        if let Some(random) = random {
+            moments = moments.choose(random).into_iter().copied().collect();
+        }
+        moments.extend(
+            self.restorable()
+                .next_back()
+                .map(|timeline| (timeline, RestorePoint::Latest)),
+        );
+        for (timeline, point) in moments {
+            let restored = self.restore(Some(timeline), point, StaleUsers::Refuse).await;
+            let is_valid = match (&restored, point) {
+                (Ok((state, _)), RestorePoint::Revision(revision)) if state.revision != revision => false,
+                (Ok((state, _)), _) => world.states.iter().any(|(_, real)| is_same(world, state, real)),
+                (Err(Error::NotWhole(_)), RestorePoint::Revision(revision)) => {
+                    let is_unpolled = timeline.spans().pop().is_some_and(|span| revision > span.last.revision);
+                    is_unpolled || timeline.gaps().iter().any(|gap| gap.lacks_metadata_of(revision))
+                }
+                (Err(error), _) => matches!(error, Error::NotWhole(_)) && !world.is_ringd,
+            };
+            ensure(is_valid, Check::Revision, || {
+                format!("{point} gave {}", summary(&restored))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Restores an instant of a world whose clock has not stepped. It may be refused, but must not give another state.
+    pub(super) async fn check_instant(&self, world: &World, instant: Instant, lag: Duration) -> Result<(), Violation> {
+        let time = world.wall_clock().minus(instant.elapsed());
+        let restored = self.restore(None, RestorePoint::Time(time), StaleUsers::Refuse).await;
+        let mut near = world
+            .lifetimes()
+            .filter(|(start, end, _)| *start <= instant && *end + lag >= instant);
+        let is_valid = match &restored {
+            Ok((state, _)) => near.any(|(.., real)| is_same(world, state, real)),
+            Err(error) => matches!(error, Error::NotRestorable(_) | Error::NotWhole(_)),
+        };
+        ensure(is_valid, Check::Time, || format!("{time} gave {}", summary(&restored)))
     }
 
     /// For a ringd that has had one history, and has lost none of its changes.
@@ -223,7 +269,7 @@ impl Inspection {
     pub(super) async fn check_age(&self, world: &World, restorable_at: Instant) -> Result<(), Violation> {
         let was_reachable = world
             .partitioned_since
-            .is_none_or(|since| restorable_at <= since + USERS_LAG);
+            .is_none_or(|since| restorable_at <= since + POLL_LAG);
         let restored = self.restore(self.restorable().next_back(), RestorePoint::Latest, StaleUsers::Warn);
         let restored = restored.await;
         // A full backup counts from the arrival of its first bytes.

@@ -6,7 +6,8 @@ use super::storage::ModelStorage;
 use super::world::{Operation, World};
 use crate::format::LastProof;
 use crate::format::name::timeline_number;
-use crate::limits::FULL_RETRY_DELAY_MAX;
+use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_SPACING_MAX};
+use crate::restore::{RestorePoint, StaleUsers};
 use crate::run::clock::Clock;
 use crate::run::metrics::Metrics;
 use crate::run::session::BackupContext;
@@ -35,6 +36,9 @@ enum Action {
     Write,
     Sample,
     ChangeUser,
+    ChangeMetadata,
+    /// Changes and writes, and then the member is killed or cut off, mostly before the next poll.
+    LoseMember,
     Compact,
     Kill,
     RestartMember,
@@ -49,8 +53,10 @@ enum Action {
 }
 
 /// Each seed uses a random half of these, so that no fault hides the effects of another.
-const OPTIONAL_ACTIONS: [Action; 11] = [
+const OPTIONAL_ACTIONS: [Action; 13] = [
     Action::ChangeUser,
+    Action::ChangeMetadata,
+    Action::LoseMember,
     Action::Compact,
     Action::Kill,
     Action::RestartMember,
@@ -76,10 +82,13 @@ struct Simulation {
     storage: ModelStorage,
     process: Option<Process>,
     samples: Vec<Sample>,
+    /// Past instants to restore, each with how much older the restored state may be.
+    instants: Vec<(Instant, Duration)>,
     seen: SeenTimelines,
     /// The number of events that may end a timeline.
     breaks: u32,
     lock: Duration,
+    retention: Duration,
     full_interval: Duration,
     proof_interval: Duration,
 }
@@ -94,14 +103,18 @@ pub(super) async fn run(seed: u64, is_ringd: bool) -> Result<(), Violation> {
         simulation.storage.lock_for(LOCK);
     }
     simulation.start();
-    for _ in 0..ACTIONS {
+    for round in 1..=ACTIONS {
         let action = *actions.choose(&mut simulation.random).unwrap();
         simulation.act(action).await;
         let pause = *[0, 100, 1500, 5000, 15_000].choose(&mut simulation.random).unwrap();
         sleep(Duration::from_millis(simulation.random.random_range(0..=pause))).await;
+        simulation.note_instant();
         simulation.check(false)?;
         if simulation.random.random_ratio(1, 4) {
             simulation.heal();
+        }
+        if round == ACTIONS / 2 {
+            simulation.check_every_moment()?;
         }
     }
     simulation.finish().await
@@ -119,10 +132,14 @@ pub(crate) enum Step {
     Empty,
     FailSnapshots,
     Partition,
+    /// Kills the backup process, or starts it again.
+    Kill,
+    /// Notes the present for a restore by time.
+    NoteInstant,
     /// Restarts the member, which loses its log of changes, and ends a partition.
     ForgetChanges,
     /// Waits until the watch has delivered a revision that no poll has followed yet.
-    ApplyAfterPoll(Operation),
+    ApplyAfterPoll(&'static [Operation]),
     MoveClock {
         seconds: i64,
     },
@@ -136,13 +153,14 @@ pub(crate) enum Step {
 pub(super) async fn run_script(seed: u64, is_ringd: bool, steps: &[Step]) -> Vec<Violation> {
     let mut simulation = Simulation::new(StdRng::seed_from_u64(seed), is_ringd);
     simulation.start();
+    let mut found = Vec::new();
     for step in steps {
         let world = simulation.world.clone();
         match *step {
             Step::Apply(operation) => world.borrow_mut().apply(operation),
             Step::Sample => {
                 simulation.sample().await;
-                simulation.check(false).expect("a script begins without violations");
+                found.extend(simulation.check(false).err());
             }
             Step::ReplaceLast(operation) => {
                 let mut world = world.borrow_mut();
@@ -153,25 +171,31 @@ pub(super) async fn run_script(seed: u64, is_ringd: bool, steps: &[Step]) -> Vec
             }
             Step::Empty => world.borrow_mut().restore(0),
             Step::FailSnapshots => world.borrow_mut().fails_snapshots = true,
+            Step::Kill => simulation.act(Action::Kill).await,
+            Step::NoteInstant => simulation.note_instant(),
             Step::Partition => simulation.act(Action::Partition).await,
             Step::ForgetChanges => {
                 world.borrow_mut().partitioned_since = None;
                 world.borrow_mut().restart_member();
                 world.borrow_mut().forget_changes();
             }
-            Step::ApplyAfterPoll(operation) => {
-                let witnesses = world.borrow().witness_count;
-                while world.borrow().witness_count == witnesses {
+            Step::ApplyAfterPoll(operations) => {
+                let polls = world.borrow().poll_count;
+                while world.borrow().poll_count == polls {
                     sleep(Duration::from_millis(1)).await;
                 }
-                world.borrow_mut().apply(operation);
+                operations
+                    .iter()
+                    .for_each(|operation| world.borrow_mut().apply(*operation));
                 sleep(Duration::from_millis(400)).await;
             }
             Step::MoveClock { seconds } => world.borrow_mut().step_clock(seconds * 1_000_000),
             Step::Wait { seconds } => sleep(Duration::from_secs(seconds)).await,
         }
     }
-    (0..20).filter_map(|_| simulation.check(false).err()).collect()
+    found.extend((0..20).filter_map(|_| simulation.check(false).err()));
+    found.extend(simulation.check_every_moment().err());
+    found
 }
 
 /// Compacts during every reading of the keys. The backup must start all the same, and keep its timeline.
@@ -234,16 +258,77 @@ pub(super) async fn run_with_corruption(seed: u64) -> [bool; 2] {
     simulation.full_interval = RETENTION * 10;
     simulation.write();
     simulation.start();
-    let next_proof = async |simulation: &Simulation| {
-        let last = simulation.last_proof();
-        while simulation.last_proof() == last {
-            sleep(Duration::from_secs(1)).await;
-        }
-        simulation.last_proof().is_some_and(|proof| proof.has_failed)
-    };
-    assert!(!next_proof(&simulation).await);
+    assert!(!simulation.next_proof_fails().await);
     simulation.storage.corrupt_full_backups();
-    [next_proof(&simulation).await, next_proof(&simulation).await]
+    [simulation.next_proof_fails().await, simulation.next_proof_fails().await]
+}
+
+/// Restarts a process on `seconds` of history. Returns how many names it lists in its first minutes, and how many
+/// objects and heads the target has then.
+pub(super) async fn run_restart_after(seconds: u64) -> [usize; 3] {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(0), true);
+    simulation.retention = Duration::from_secs(10 * seconds);
+    simulation.full_interval = Duration::from_secs(600);
+    simulation.proof_interval = simulation.retention;
+    simulation.start();
+    for value in 0..seconds / 2 {
+        let operation = Operation::Put {
+            first: 0,
+            count: 1,
+            value: value as u8,
+        };
+        simulation.world.borrow_mut().apply(operation);
+        sleep(Duration::from_secs(2)).await;
+    }
+    simulation.act(Action::Kill).await;
+    simulation.storage.take_listed();
+    simulation.heal();
+    assert!(simulation.wait_for_now(60).await);
+    let paths = simulation.storage.paths();
+    let heads = paths.iter().filter(|path| path.ends_with(".head")).count();
+    [simulation.storage.take_listed(), paths.len(), heads]
+}
+
+/// Archives the claims and an ended timeline. The backup must go on, keep that timeline, and restore its latest moment.
+pub(super) async fn run_with_archived_objects() -> Result<(), Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(0), true);
+    simulation.write();
+    simulation.start();
+    simulation.sample().await;
+    simulation.world.borrow_mut().restore(0);
+    simulation.churn(20).await;
+    assert!(simulation.wait_for_now(60).await);
+    simulation.act(Action::Kill).await;
+    let is_old = |path: &str| path.starts_with("claims/") || path.starts_with("000001-");
+    simulation.storage.archive(is_old);
+    simulation.heal();
+    simulation.churn(3).await;
+    sleep(2 * TIMELINE_RETENTION).await;
+    ensure(simulation.wait_for_now(60).await, Check::Liveness, || {
+        "the age keeps growing".to_string()
+    })?;
+    let inspection = Inspection::of(simulation.storage.frozen()).await;
+    let (state, _) = inspection
+        .restore(None, RestorePoint::Latest, StaleUsers::Refuse)
+        .await
+        .unwrap();
+    assert_eq!(state, simulation.world.borrow().history.state());
+    assert_eq!(
+        inspection.timelines.len(),
+        2,
+        "a timeline of an unknown cluster must stay"
+    );
+    Ok(())
+}
+
+/// Changes a lease's TTL unseen by etcd's polls. Returns whether each of the next two proofs has failed.
+pub(super) async fn run_with_unseen_lease() -> [bool; 2] {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(0), false);
+    simulation.full_interval = RETENTION * 10;
+    simulation.start();
+    assert!(!simulation.next_proof_fails().await);
+    simulation.world.borrow_mut().apply(Operation::Lease { id: 7, ttl: 61 });
+    [simulation.next_proof_fails().await, simulation.next_proof_fails().await]
 }
 
 impl Simulation {
@@ -254,9 +339,11 @@ impl Simulation {
             random,
             process: None,
             samples: Vec::new(),
+            instants: Vec::new(),
             seen: SeenTimelines::default(),
             breaks: 0,
             lock: Duration::ZERO,
+            retention: RETENTION,
             full_interval: FULL_INTERVAL,
             proof_interval: PROOF_INTERVAL,
         }
@@ -268,7 +355,7 @@ impl Simulation {
             full_interval: self.full_interval,
             proof_interval: self.proof_interval,
             identities: Default::default(),
-            retention: Some(RETENTION),
+            retention: Some(self.retention),
             timeline_retention: Some(TIMELINE_RETENTION),
             replaced_clusters: (1..=ACTIONS as u64 + 1).collect(),
             replaced_timeline: None,
@@ -315,6 +402,18 @@ impl Simulation {
             Action::StepClock => self.world.borrow_mut().step_clock(step),
             Action::Write => self.write(),
             Action::ChangeUser => self.world.borrow_mut().apply(Operation::random_user(&mut self.random)),
+            Action::ChangeMetadata => self.change_metadata(),
+            Action::LoseMember => {
+                for _ in 0..self.random.random_range(1..4) {
+                    self.change_metadata();
+                    self.write();
+                }
+                sleep(Duration::from_millis(self.random.random_range(0..600))).await;
+                self.world.borrow_mut().restart_member();
+                if self.random.random() {
+                    self.world.borrow_mut().partitioned_since.get_or_insert(Instant::now());
+                }
+            }
             Action::Compact => self.compact(),
             Action::RestartMember => self.world.borrow_mut().restart_member(),
             Action::CompactDuringCheck => {
@@ -336,6 +435,36 @@ impl Simulation {
         for _ in 0..self.random.random_range(1..5) {
             self.world.borrow_mut().apply(Operation::random_write(&mut self.random));
         }
+    }
+
+    fn change_metadata(&mut self) {
+        let mut world = self.world.borrow_mut();
+        let operation = Operation::random_metadata(&mut self.random, world.is_ringd);
+        world.apply(operation);
+    }
+
+    /// While no process runs, only the exact state or a refusal is right.
+    fn note_instant(&mut self) {
+        let lag = if self.process.is_some() {
+            POLL_SPACING_MAX
+        } else {
+            Duration::ZERO
+        };
+        self.instants.push((Instant::now(), lag));
+    }
+
+    /// Restores every revision that the target has, and every noted instant.
+    fn check_every_moment(&mut self) -> Result<(), Violation> {
+        let world = self.world.borrow();
+        let checks = async {
+            let inspection = Inspection::of(self.storage.frozen()).await;
+            inspection.check_revisions(&world, None).await?;
+            for (instant, lag) in self.instants.drain(..).filter(|_| world.clock_steps.len() == 1) {
+                inspection.check_instant(&world, instant, lag).await?;
+            }
+            Ok(())
+        };
+        checks.now_or_never().expect("a frozen target never waits")
     }
 
     fn compact(&mut self) {
@@ -381,14 +510,23 @@ impl Simulation {
         }
     }
 
+    async fn next_proof_fails(&self) -> bool {
+        let last = self.last_proof();
+        while self.last_proof() == last {
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.last_proof().is_some_and(|proof| proof.has_failed)
+    }
+
     fn last_proof(&self) -> Option<LastProof> {
         self.process.as_ref()?.metrics.last_proof()
     }
 
-    /// Changes users between writes, faster than the backup polls.
+    /// Changes users and other metadata between writes, faster than the backup polls.
     async fn churn(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.act(Action::ChangeUser).await;
+            self.change_metadata();
             self.write();
             sleep(Duration::from_millis(self.random.random_range(0..600))).await;
         }
@@ -451,7 +589,7 @@ impl Simulation {
         let checks = async {
             let inspection = Inspection::of(self.storage.frozen()).await;
             inspection.check_ended_timelines(&mut self.seen)?;
-            inspection.check_revision(&world, &mut self.random).await?;
+            inspection.check_revisions(&world, Some(&mut self.random)).await?;
             inspection.check_break().await?;
             if let Some(restorable_at) = restorable_at {
                 inspection.check_age(&world, restorable_at).await?;
@@ -470,6 +608,7 @@ impl Simulation {
         let has_recovered = self.wait_for_now(FULL_RETRY_DELAY_MAX.as_secs() + 60).await;
         ensure(has_recovered, Check::Liveness, || "the age keeps growing".to_string())?;
         self.sample().await;
+        self.check_every_moment()?;
         let newest = self.check(true)?.timelines.pop();
         let number = newest.and_then(|newest| timeline_number(&newest.id));
         ensure(number <= Some(self.breaks + 1), Check::Liveness, || {

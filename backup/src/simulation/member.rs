@@ -1,9 +1,9 @@
 //! The model cluster's side of the backup's calls. As with the real client, a call reaches whichever process is
 //! serving, while a stream ends with the process that it was opened on.
 
-use super::world::{History, ModelWitness, Operation, UserChange, World};
+use super::world::{History, LoggedChange, ModelWitness, Operation, World};
 use crate::format::BackedUpAuthStatus;
-use crate::format::record::BucketRow;
+use crate::format::record::{BucketRow, Lease};
 use crate::limits::CALL_TIMEOUT;
 use crate::run::cluster::{Cluster, ClusterStatus, Database, Download, Member, Rows, Watch};
 use crate::{Error, Result};
@@ -90,8 +90,10 @@ impl Member for ModelMember {
     }
 
     async fn auth_status(&self) -> Result<BackedUpAuthStatus> {
+        let mut world = self.call().await?;
+        world.poll_count += 1;
         Ok(BackedUpAuthStatus {
-            auth_revision: self.call().await?.history.auth_revision,
+            auth_revision: world.history.auth_revision,
             auth_enabled: false,
         })
     }
@@ -104,11 +106,6 @@ impl Member for ModelMember {
         // Revisions arrive while the response is on its way.
         self.delay(100).await;
         Ok(Some(response))
-    }
-
-    async fn accounts(&self) -> Result<Option<Vec<BucketRow>>> {
-        let users = &self.call().await?.history.users;
-        Ok(Some(users.keys().map(|user| user_row(*user, Some(&[]))).collect()))
     }
 
     async fn fences(&self) -> Result<Vec<Fence>> {
@@ -151,11 +148,11 @@ impl Member for ModelMember {
     }
 
     async fn leases(&self) -> Result<Vec<i64>> {
-        self.call().await.map(|_| vec![7])
+        Ok(self.call().await?.history.leases.keys().copied().collect())
     }
 
-    async fn granted_ttl(&self, _: i64) -> Result<i64> {
-        self.call().await.map(|_| 60)
+    async fn granted_ttl(&self, id: i64) -> Result<i64> {
+        Ok(self.call().await?.history.leases.get(&id).copied().unwrap_or(0))
     }
 
     async fn snapshot(&self) -> Result<Download> {
@@ -233,6 +230,10 @@ fn user_row(user: u8, password: Option<&[u8]>) -> BucketRow {
     BucketRow::new(names::AUTH_USERS, vec![user], password.map(encode).unwrap_or_default())
 }
 
+fn quota_row(quota: Option<u8>) -> BucketRow {
+    BucketRow::new(names::CLUSTER, names::QUOTAS, Vec::from_iter(quota))
+}
+
 fn status_rows(auth_revision: u64) -> [BucketRow; 2] {
     let status = BackedUpAuthStatus {
         auth_revision,
@@ -261,35 +262,51 @@ fn report(world: &mut World, after: Option<Witness>, wants_state: bool) -> Metad
     let is_after = |witness: &&ModelWitness| after.is_some_and(|after| after.request_id == witness.request_id);
     let after = history.witnesses.iter().rfind(is_after).copied();
     let start = after.filter(|after| after.is_continued);
-    world.witness_count += 1;
+    world.poll_count += 1;
     history.witnesses.push(ModelWitness {
-        request_id: world.witness_count,
+        request_id: world.poll_count,
         operations: history.operations.len(),
-        user_changes: history.user_changes.len(),
+        changes: history.changes.len(),
         is_continued: true,
     });
-    let logged = |logged: &UserChange| {
-        let user = user_row(logged.user, logged.password.as_ref().map(std::slice::from_ref));
+    let logged = |logged: &LoggedChange| {
+        let (rows, leases) = match logged.operation {
+            Operation::User { user, password } => {
+                let user = user_row(user, password.as_ref().map(std::slice::from_ref));
+                (
+                    [user].into_iter().chain(status_rows(logged.auth_revision)).collect(),
+                    Vec::new(),
+                )
+            }
+            Operation::Quota(quota) => (vec![quota_row(quota)], Vec::new()),
+            Operation::Lease { id, ttl } => (Vec::new(), vec![ReplicatedLease { id, ttl }]),
+            Operation::Put { .. } | Operation::Delete { .. } => unreachable!("only metadata is logged"),
+        };
         MetadataChange {
             age_us: logged.instant.elapsed().as_micros() as u64,
-            ..change(
-                logged.revision,
-                [user].into_iter().chain(status_rows(logged.auth_revision)),
-            )
+            leases,
+            ..change(logged.revision, rows)
         }
     };
-    let changes = start.map_or(&[][..], |start| &history.user_changes[start.user_changes..]);
+    let changes = start.map_or(&[][..], |start| &history.changes[start.changes..]);
     MetadataChangesResponse {
         has_witness: after.is_some(),
         is_continued: start.is_some(),
         witness: Some(Witness {
             index: 0,
-            request_id: world.witness_count,
+            request_id: world.poll_count,
         }),
         changes: changes.iter().map(logged).collect(),
         state: (wants_state || start.is_none()).then(|| MetadataChange {
-            leases: vec![ReplicatedLease { id: 7, ttl: 60 }],
-            ..change(history.revision(), account_rows(history))
+            leases: history
+                .leases
+                .iter()
+                .map(|(&id, &ttl)| ReplicatedLease { id, ttl })
+                .collect(),
+            ..change(
+                history.revision(),
+                account_rows(history).chain([quota_row(history.quota)]),
+            )
         }),
         auth_revision: history.auth_revision,
         ..Default::default()
@@ -314,7 +331,21 @@ fn rows_of(history: &History) -> Vec<BucketRow> {
     pairs.sort_by_key(|pair| pair.mod_revision);
     let versions =
         ((0..).zip(pairs)).map(|(sub, pair)| row(names::KEY, &encode(pair.mod_revision, sub), &pair.encode_to_vec()));
-    users.chain([compaction]).chain(versions).collect()
+    let quota = history.quota.map(|quota| quota_row(Some(quota)));
+    let leases = history.leases.iter().map(|(&id, &ttl)| {
+        let lease = Lease {
+            id,
+            ttl,
+            remaining_ttl: 0,
+        };
+        row(names::LEASE, &id.to_be_bytes(), &lease.encode_to_vec())
+    });
+    users
+        .chain(quota)
+        .chain(leases)
+        .chain([compaction])
+        .chain(versions)
+        .collect()
 }
 
 impl Database for Vec<BucketRow> {

@@ -94,6 +94,28 @@ fn compactions_during_a_check_neither_block_the_start_nor_end_the_timeline() {
     }
 }
 
+#[test]
+fn proof_finds_a_lease_with_another_ttl() {
+    assert_eq!(on_paused_clock(driver::run_with_unseen_lease()), [true, false]);
+}
+
+#[test]
+fn restart_lists_no_more_names_on_a_longer_history() {
+    // Both histories end at the same place in a block of names.
+    let [[short, ..], [long, objects, heads]] =
+        [3000, 15_000].map(|seconds| on_paused_clock(driver::run_restart_after(seconds)));
+    assert!(
+        objects > 7000 && long < objects / 2 && long < 3 * short,
+        "{short} and {long} of {objects}"
+    );
+    assert!(heads < 400, "{heads}");
+}
+
+#[test]
+fn archived_claims_and_timelines_stop_neither_the_backup_nor_a_restore() {
+    on_paused_clock(driver::run_with_archived_objects()).unwrap();
+}
+
 const fn put(first: u8, value: u8) -> Operation {
     Operation::Put { first, count: 1, value }
 }
@@ -185,6 +207,9 @@ fn canary_with_retention_by_the_wall_clock_loses_recent_moments() {
         Apply(put(1, 1)),
         Wait { seconds: 35 },
         MoveClock { seconds: 86_400 },
+        // A process applies retention when it starts.
+        Kill,
+        Kill,
         Wait { seconds: 45 },
     ];
     assert_detected(Safeguard::RuntimeRetention, Check::Time, &steps);
@@ -209,7 +234,7 @@ fn canary_with_restores_that_ignore_users_brings_users_back() {
 #[test]
 fn canary_that_trusts_a_witness_for_later_revisions_splices_histories() {
     let steps = [
-        ApplyAfterPoll(put(1, 1)),
+        ApplyAfterPoll(const { &[put(1, 1)] }),
         ReplaceLast(put(1, 2)),
         Apply(put(2, 1)),
         Wait { seconds: 10 },
@@ -221,6 +246,61 @@ fn canary_that_trusts_a_witness_for_later_revisions_splices_histories() {
 fn canary_that_places_changes_where_they_were_polled_restores_other_users() {
     let result = without(Safeguard::ChangeRevisions, driver::run_with_changing_users(0));
     assert!(matches!(result.unwrap_err().check, Check::Exact | Check::Revision));
+}
+
+#[test]
+fn canary_that_trusts_unpolled_revisions_brings_a_deleted_user_back() {
+    const OPERATIONS: &[Operation] = &[
+        Operation::User {
+            user: 0,
+            password: None,
+        },
+        put(1, 1),
+    ];
+    let steps = [ApplyAfterPoll(OPERATIONS), Partition, Wait { seconds: 10 }];
+    for is_ringd in [false, true] {
+        assert_detected_on(is_ringd, Safeguard::PolledRevisions, Check::Revision, &steps);
+    }
+}
+
+#[test]
+fn canary_that_ignores_gaps_restores_an_earlier_time() {
+    for change in [put(1, 1), Operation::Quota(Some(1))] {
+        let pause = Wait { seconds: 1 };
+        let steps = [
+            Kill,
+            Apply(change),
+            pause,
+            NoteInstant,
+            pause,
+            Apply(Operation::Quota(None)),
+            ForgetChanges,
+            Kill,
+            Wait { seconds: 10 },
+        ];
+        assert_detected_on(true, Safeguard::TimeGaps, Check::Time, &steps);
+    }
+}
+
+#[test]
+fn canary_that_ignores_missed_changes_restores_a_quota_or_lease_that_was_gone() {
+    let lease = |ttl| Operation::Lease { id: 7, ttl };
+    for (change, undo) in [
+        (Operation::Quota(Some(1)), Operation::Quota(None)),
+        (lease(900), lease(60)),
+    ] {
+        let steps = [
+            Partition,
+            Apply(change),
+            Apply(put(1, 1)),
+            Apply(put(1, 2)),
+            Apply(undo),
+            Apply(put(1, 3)),
+            ForgetChanges,
+            Wait { seconds: 10 },
+        ];
+        assert_detected_on(true, Safeguard::MissedChanges, Check::Revision, &steps);
+    }
 }
 
 #[test]

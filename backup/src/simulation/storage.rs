@@ -1,7 +1,7 @@
 //! A backup target in memory that is slow, replaces no object, and fails before or after an operation has taken effect.
 
 use crate::BackupTarget;
-use crate::target::{Storage, Upload};
+use crate::target::{Archived, Page, PageRequest, Storage, Upload};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::RngExt;
@@ -12,6 +12,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// Pages are small, so that most listings have several.
+const PAGE_OBJECTS: usize = 50;
 
 type Objects = BTreeMap<String, Bytes>;
 
@@ -28,6 +31,9 @@ struct Contents {
     written: BTreeMap<String, Instant>,
     /// The number of further writes and deletions before one that never returns, and whether that takes effect.
     hang: Option<(usize, bool)>,
+    /// The number of names in all listings so far.
+    listed: usize,
+    archived: BTreeSet<String>,
 }
 
 struct ModelUpload {
@@ -45,6 +51,8 @@ impl ModelStorage {
             lock: Duration::ZERO,
             written: BTreeMap::new(),
             hang: None,
+            listed: 0,
+            archived: BTreeSet::new(),
         })))
     }
 
@@ -54,7 +62,24 @@ impl ModelStorage {
 
     /// The target as it is now. No simulated time passes while it is read.
     pub(super) fn frozen(&self) -> BackupTarget {
-        ModelStorage::new(self.0.lock().unwrap().objects.clone(), None).location()
+        let contents = self.0.lock().unwrap();
+        let frozen = ModelStorage::new(contents.objects.clone(), None);
+        frozen.0.lock().unwrap().archived.clone_from(&contents.archived);
+        frozen.location()
+    }
+
+    pub(super) fn paths(&self) -> Vec<String> {
+        self.0.lock().unwrap().objects.keys().cloned().collect()
+    }
+
+    pub(super) fn take_listed(&self) -> usize {
+        std::mem::take(&mut self.0.lock().unwrap().listed)
+    }
+
+    /// Makes present objects unreadable, as a lifecycle rule does.
+    pub(super) fn archive(&self, is_selected: impl Fn(&str) -> bool) {
+        let selected = self.paths().into_iter().filter(|path| is_selected(path)).collect();
+        self.0.lock().unwrap().archived = selected;
     }
 
     pub(super) fn set_failure_rate(&self, rate: f64) {
@@ -130,17 +155,30 @@ impl Storage for ModelStorage {
         .await
     }
 
-    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        self.operate(|objects| {
-            let listed = objects.range(format!("{folder}/")..format!("{folder}0"));
+    async fn list(&self, request: &PageRequest) -> io::Result<Page> {
+        let folder = &request.folder;
+        let prefix = format!("{folder}/{}", request.start);
+        let page = self.operate(|objects| {
+            let listed = objects
+                .range(prefix.clone()..)
+                .take_while(|(path, _)| path.starts_with(&prefix));
             let listed = listed.filter(|(path, _)| !path[folder.len() + 1..].contains('/'));
-            Some(listed.map(|(path, bytes)| (path.clone(), bytes.len() as u64)).collect())
-        })
-        .await
+            let mut listed = listed.filter(|(path, _)| request.token.as_ref() < Some(path));
+            let page = listed.by_ref().take(request.limit.min(PAGE_OBJECTS));
+            let objects = Vec::from_iter(page.map(|(path, bytes)| (path.clone(), bytes.len() as u64)));
+            let next = listed.next().and(objects.last()).map(|(path, _)| path.clone());
+            Some(Page { objects, next })
+        });
+        let page = page.await?;
+        self.0.lock().unwrap().listed += page.objects.len();
+        Ok(page)
     }
 
     async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let bytes = self.operate(|objects| objects.get(path).cloned()).await?;
+        if self.0.lock().unwrap().archived.contains(path) {
+            return Err(io::Error::other(Archived));
+        }
         Ok(range.map_or(bytes.clone(), |range| {
             bytes.slice(range.start as usize..range.end as usize)
         }))

@@ -16,10 +16,13 @@ const EPOCH: Timestamp = Timestamp(1_769_851_800_000_000);
 /// More keys than the first page of a comparison has, so that it needs several.
 const KEYS: u8 = 80;
 const USERS: u8 = 3;
+const LEASES: i64 = 4;
 
 pub(crate) type Keys = BTreeMap<Bytes, KeyValue>;
 /// Each user's password.
 pub(crate) type Users = BTreeMap<u8, u8>;
+/// Each lease's TTL.
+pub(crate) type Leases = BTreeMap<i64, i64>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
@@ -37,6 +40,12 @@ pub(crate) enum Operation {
         user: u8,
         password: Option<u8>,
     },
+    /// Revokes a lease, and grants it again unless the TTL is 0.
+    Lease {
+        id: i64,
+        ttl: i64,
+    },
+    Quota(Option<u8>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -44,6 +53,8 @@ pub(crate) struct State {
     pub revision: i64,
     pub keys: Rc<Keys>,
     pub users: Users,
+    pub leases: Leases,
+    pub quota: Option<u8>,
 }
 
 pub(crate) struct History {
@@ -53,27 +64,28 @@ pub(crate) struct History {
     /// The keys at each revision from 1 on.
     pub keys: Vec<Rc<Keys>>,
     pub users: Users,
+    pub leases: Leases,
+    pub quota: Option<u8>,
     pub auth_revision: u64,
     pub compact_revision: i64,
-    /// The changes of users, as ringd logs them.
-    pub user_changes: Vec<UserChange>,
+    /// The changes of metadata, as ringd logs them.
+    pub changes: Vec<LoggedChange>,
     pub witnesses: Vec<ModelWitness>,
 }
 
-pub(crate) struct UserChange {
+pub(crate) struct LoggedChange {
     pub revision: i64,
     pub instant: Instant,
     pub auth_revision: u64,
-    pub user: u8,
-    pub password: Option<u8>,
+    pub operation: Operation,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct ModelWitness {
     pub request_id: u64,
-    /// The numbers of operations and of changes of users before it.
+    /// The numbers of operations and of changes of metadata before it.
     pub operations: usize,
-    pub user_changes: usize,
+    pub changes: usize,
     /// Whether the member has the changes after it.
     pub is_continued: bool,
 }
@@ -89,8 +101,8 @@ pub(crate) struct World {
     pub fails_snapshots: bool,
     /// Whether the member reports its metadata changes, or has only the calls of etcd.
     pub is_ringd: bool,
-    /// The number of witnesses in all histories, and of the pages of keys that were read.
-    pub witness_count: u64,
+    /// The number of polls of metadata in all histories, and of the pages of keys that were read.
+    pub poll_count: u64,
     pub page_count: usize,
     /// Whether every read of a page is preceded by writes, and by a compaction at the last of them.
     pub compacts_before_pages: bool,
@@ -114,6 +126,19 @@ impl Operation {
         }
     }
 
+    /// etcd has no quotas, and does not show that a lease was granted again between two polls.
+    pub(super) fn random_metadata(random: &mut StdRng, is_ringd: bool) -> Operation {
+        let id = random.random_range(1..=LEASES);
+        match random.random_range(0..4) {
+            0 => Operation::random_user(random),
+            1 if is_ringd => Operation::Quota(random.random_bool(0.5).then(|| random.random_range(0..2))),
+            _ => Operation::Lease {
+                id,
+                ttl: random.random_range(0..if is_ringd { 3 } else { 2 }) * 100 * id,
+            },
+        }
+    }
+
     pub(super) fn random_user(random: &mut StdRng) -> Operation {
         Operation::User {
             user: random.random_range(0..USERS),
@@ -129,9 +154,11 @@ impl History {
             events: Vec::new(),
             keys: vec![Rc::default()],
             users: Users::new(),
+            leases: Leases::from([(7, 60)]),
+            quota: None,
             auth_revision: 1,
             compact_revision: 0,
-            user_changes: Vec::new(),
+            changes: Vec::new(),
             witnesses: Vec::new(),
         }
     }
@@ -145,6 +172,8 @@ impl History {
             revision: self.revision(),
             keys: self.keys[self.keys.len() - 1].clone(),
             users: self.users.clone(),
+            leases: self.leases.clone(),
+            quota: self.quota,
         }
     }
 
@@ -187,14 +216,20 @@ impl History {
                 self.users.remove(&user);
                 self.users.extend(password.map(|password| (user, password)));
                 self.auth_revision += 1;
-                self.user_changes.push(UserChange {
-                    revision: revision - 1,
-                    instant: Instant::now(),
-                    auth_revision: self.auth_revision,
-                    user,
-                    password,
-                });
             }
+            Operation::Lease { id, ttl } => {
+                self.leases.remove(&id);
+                self.leases.extend((ttl > 0).then_some((id, ttl)));
+            }
+            Operation::Quota(quota) => self.quota = quota,
+        }
+        if !matches!(operation, Operation::Put { .. } | Operation::Delete { .. }) {
+            self.changes.push(LoggedChange {
+                revision: revision - 1,
+                instant: Instant::now(),
+                auth_revision: self.auth_revision,
+                operation,
+            });
         }
         if !events.is_empty() {
             self.events.push(events);
@@ -215,7 +250,7 @@ impl World {
             partitioned_since: None,
             fails_snapshots: false,
             is_ringd,
-            witness_count: 0,
+            poll_count: 0,
             page_count: 0,
             compacts_before_pages: false,
             clock_steps: vec![(Instant::now(), EPOCH)],

@@ -1,9 +1,11 @@
 //! A directory as a backup target. Files are private to their owner, and are synced before they get their final names.
 
-use super::{CLAIM_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, SEGMENT_EXTENSION, Storage, Upload, unless_missing};
+use super::{CLAIM_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, SEGMENT_EXTENSION};
+use super::{Page, PageRequest, Storage, Upload, unless_missing};
 use crate::blocking;
 use async_trait::async_trait;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
@@ -35,8 +37,9 @@ impl Storage for BackupDirectory {
         self.run("", |directory, _| directory.list_folders()).await
     }
 
-    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        self.run(folder, BackupDirectory::list_files).await
+    async fn list(&self, request: &PageRequest) -> io::Result<Page> {
+        let request = request.clone();
+        self.run("", move |directory, _| directory.list_files(&request)).await
     }
 
     async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
@@ -105,20 +108,34 @@ impl BackupDirectory {
         Ok(folders)
     }
 
-    fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let mut files = Vec::new();
-        for entry in unless_missing(fs::read_dir(self.0.join(folder)))?.into_iter().flatten() {
-            let entry = entry?;
-            let name = entry.file_name().display().to_string();
+    /// A directory has no order, so each page takes one pass over all its names.
+    fn list_files(&self, request: &PageRequest) -> io::Result<Page> {
+        let folder = self.0.join(&request.folder);
+        let mut names = BTreeSet::new();
+        let mut has_more = false;
+        for entry in unless_missing(fs::read_dir(&folder))?.into_iter().flatten() {
+            let name = entry?.file_name().into_string().unwrap_or_default();
             // A foreign entry is not examined, because that can fail, as for a link that loops.
             let extensions = [SEGMENT_EXTENSION, FULL_EXTENSION, HEAD_EXTENSION, CLAIM_EXTENSION];
             if extensions.iter().any(|extension| name.ends_with(extension))
-                && let Some(metadata) = unless_missing(fs::metadata(entry.path()))?
+                && name.starts_with(&request.start)
+                && request.token.as_ref() < Some(&name)
             {
-                files.push((format!("{folder}/{name}"), metadata.len()));
+                names.insert(name);
+            }
+            if names.len() > request.limit {
+                names.pop_last();
+                has_more = true;
             }
         }
-        Ok(files)
+        let next = names.last().filter(|_| has_more).cloned();
+        let mut objects = Vec::new();
+        for name in names {
+            if let Some(metadata) = unless_missing(fs::metadata(folder.join(&name)))? {
+                objects.push((format!("{}/{name}", request.folder), metadata.len()));
+            }
+        }
+        Ok(Page { objects, next })
     }
 
     fn read_file(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {

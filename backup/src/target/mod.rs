@@ -1,6 +1,7 @@
 //! Where a backup is stored: a directory or an S3 bucket.
 //!
-//! Paths are relative to the target and have at most two folders. A write is atomic, and durable once it returns.
+//! Paths are relative to the target and have at most two folders. A write is atomic, and durable once it returns. A
+//! listing is in the order of the names.
 
 mod bucket;
 mod directory;
@@ -9,9 +10,10 @@ pub use bucket::BucketOptions;
 
 use crate::{Error, Result, secret};
 use async_trait::async_trait;
-use bucket::{Bucket, Cloud};
+use bucket::Cloud;
 use bytes::Bytes;
 use directory::BackupDirectory;
+use futures_util::{Stream, TryStreamExt, stream};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,14 +30,43 @@ pub struct BackupTarget {
     storage: Arc<dyn Storage>,
 }
 
+/// The path and size of an object.
+pub(crate) type ListedObject = (String, u64);
+
+/// Selects objects directly in `folder` whose names begin with `start`. Those with foreign names may be left out.
+#[derive(Clone)]
+pub(crate) struct PageRequest {
+    pub folder: String,
+    pub start: String,
+    /// The most objects in a page. A target may return fewer, and even none, before the end.
+    pub limit: usize,
+    /// Where the previous page has ended.
+    pub token: Option<String>,
+}
+
+pub(crate) struct Page {
+    pub objects: Vec<ListedObject>,
+    /// The token of the next page, unless this is the last.
+    pub next: Option<String>,
+}
+
+/// The cause of a failed read of an object in cold storage.
+#[derive(Debug, thiserror::Error)]
+#[error("the store has archived it; have the store restore it first")]
+pub(crate) struct Archived;
+
 /// The operations of [`BackupTarget`], for one kind of target. A missing object is [`io::ErrorKind::NotFound`].
 #[async_trait]
 pub(crate) trait Storage: Send + Sync {
     async fn prepare(&self) -> io::Result<()> {
         Ok(())
     }
+    /// How objects that somebody has deleted may still be read.
+    fn advice_on_deletions(&self) -> &'static str {
+        ""
+    }
     async fn folders(&self) -> io::Result<Vec<String>>;
-    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;
+    async fn list(&self, request: &PageRequest) -> io::Result<Page>;
     async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
     async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()>;
     async fn upload(&self, path: &str) -> io::Result<Box<dyn Upload>>;
@@ -74,7 +105,7 @@ impl BackupTarget {
             }
             Some((scheme, path)) => {
                 let cloud = Cloud::of_scheme(scheme).ok_or_else(invalid)?;
-                Arc::new(Bucket::open(cloud, path, options)?)
+                bucket::open(cloud, path, options)?
             }
             None => return Err(invalid()),
         };
@@ -90,6 +121,11 @@ impl BackupTarget {
         &self.url
     }
 
+    /// A clause to append to a message about missing objects. It is empty unless the target can keep deleted ones.
+    pub fn advice_on_deletions(&self) -> &'static str {
+        self.storage.advice_on_deletions()
+    }
+
     /// Creates the backup directory, if the target is one, and removes the partial files of a killed process from it.
     pub(crate) async fn prepare(&self) -> Result<()> {
         self.storage.prepare().await.map_err(self.failure("create", ""))
@@ -99,9 +135,28 @@ impl BackupTarget {
         self.storage.folders().await.map_err(self.failure("list", ""))
     }
 
-    /// The paths and sizes of the objects directly in a folder. Objects with foreign names may be left out.
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
-        self.storage.list(folder).await.map_err(self.failure("list", folder))
+    /// The objects directly in a folder whose names begin with `start`. They are fetched as they are needed, in pages of
+    /// at most `limit`.
+    pub(crate) fn list(
+        &self,
+        folder: &str,
+        start: &str,
+        limit: usize,
+    ) -> impl Stream<Item = Result<ListedObject>> + Unpin + use<'_> {
+        let first = PageRequest {
+            folder: folder.to_string(),
+            start: start.to_string(),
+            limit,
+            token: None,
+        };
+        let pages = stream::try_unfold(Some(first), async move |request| {
+            let Some(request) = request else { return Ok(None) };
+            let page = self.storage.list(&request).await;
+            let Page { objects, next: token } = page.map_err(self.failure("list", &request.folder))?;
+            let following = token.is_some().then_some(PageRequest { token, ..request });
+            Ok::<_, Error>(Some((stream::iter(objects.into_iter().map(Ok)), following)))
+        });
+        Box::pin(pages.try_flatten())
     }
 
     /// Reads an object or a range of it. Returns `None` if it does not exist.
@@ -176,7 +231,8 @@ fn is_mistyped(path: &str) -> bool {
 
 /// Whether a read failed because of the file itself, as with a bad sector, so that other objects may still be readable.
 fn is_unreadable(error: &io::Error) -> bool {
-    ringd_disk::disk::is_medium_error(error) || error.kind() == io::ErrorKind::IsADirectory
+    let is_archived = error.get_ref().is_some_and(|cause| cause.is::<Archived>());
+    ringd_disk::disk::is_medium_error(error) || error.kind() == io::ErrorKind::IsADirectory || is_archived
 }
 
 fn is_refusal(error: &io::Error) -> bool {

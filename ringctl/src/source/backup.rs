@@ -17,6 +17,9 @@ pub(crate) struct TargetFlags {
     /// Like --platform-credentials, but only for S3
     #[arg(long)]
     s3_platform_credentials: bool,
+    /// Read a versioned S3 bucket as the backup wrote it, including the objects that were deleted or overwritten since
+    #[arg(long)]
+    s3_versions: bool,
 }
 
 #[derive(clap::Args)]
@@ -48,13 +51,26 @@ impl TargetFlags {
     pub(crate) fn options(&self, url: &str) -> BucketOptions {
         BucketOptions {
             s3_endpoint: self.s3_endpoint.clone(),
+            s3_versions: self.s3_versions && has_scheme(url, "s3:"),
             platform_credentials: self.platform_credentials || self.s3_platform_credentials && has_scheme(url, "s3:"),
             ..BucketOptions::default()
         }
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<BackupTarget> {
+        if self.s3_versions && !has_scheme(url, "s3:") {
+            return Err(Failure::bad_arguments("--s3-versions needs an s3:// URL"));
+        }
         Ok(BackupTarget::open(url, &self.options(url))?)
+    }
+
+    pub(crate) fn open_for_writing(&self, url: &str) -> Result<BackupTarget> {
+        if self.s3_versions {
+            return Err(Failure::bad_arguments(
+                "--s3-versions is only for commands that read a backup",
+            ));
+        }
+        self.open(url)
     }
 }
 
@@ -90,6 +106,7 @@ impl RestorePointFlags {
         let switches = [
             ("platform-credentials", self.target.platform_credentials),
             ("s3-platform-credentials", self.target.s3_platform_credentials),
+            ("s3-versions", self.target.s3_versions),
         ];
         let switches = switches.into_iter().filter(|(_, is_set)| *is_set);
         let switches = switches.map(|(name, _)| (name, "true".into()));

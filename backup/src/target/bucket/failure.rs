@@ -1,5 +1,6 @@
 //! Makes failed requests name their cause and no secret, and tells a store's refusals from its faults.
 
+use crate::target::Archived;
 use http::StatusCode;
 use http::header::AUTHORIZATION;
 use object_store::client::{HttpError, HttpRequest};
@@ -9,8 +10,10 @@ use std::error::Error;
 use std::io;
 
 /// The parameters of URLs and of token requests that hold a credential.
-const SECRET_PARAMETERS: [&str; 5] = [
+const SECRET_PARAMETERS: [&str; 7] = [
     "sig",
+    "X-Amz-Signature",
+    "X-Amz-Security-Token",
     "client_secret",
     "client_assertion",
     "refresh_token",
@@ -18,6 +21,8 @@ const SECRET_PARAMETERS: [&str; 5] = [
 ];
 /// Servers share no code for a locked object, but one of these is in their response with the status 400.
 const LOCK_WORDS: [&str; 5] = ["worm protected", "object lock", "objectlock", "retention", "immutab"];
+/// The codes with which S3 and Azure refuse to read an object in cold storage.
+const ARCHIVE_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 
 /// A write or deletion that the store does not allow.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +61,17 @@ pub(super) fn is_refusal(error: &object_store::Error) -> bool {
     chain(error).any(|cause| cause.is::<Refusal>())
 }
 
+/// Whether an error response is about an archived object.
+pub(super) fn names_archive(body: &str) -> bool {
+    ARCHIVE_CODES
+        .iter()
+        .any(|code| body.contains(&format!("<Code>{code}</Code>")))
+}
+
 pub(super) fn to_io(error: object_store::Error) -> io::Error {
+    if chain(&error).any(|cause| cause.is::<Archived>()) {
+        return io::Error::other(Archived);
+    }
     if is_refusal(&error) {
         return io::Error::new(io::ErrorKind::PermissionDenied, error);
     }

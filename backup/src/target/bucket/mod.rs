@@ -12,25 +12,28 @@ mod signer;
 mod tests;
 mod transport;
 mod trust;
+mod versions;
 
 pub use settings::BucketOptions;
 
-use super::{Storage, Upload};
-use crate::limits::TRANSFER_BYTES;
+use super::{Page, PageRequest, Storage, Upload};
+use crate::limits::{BUCKET_PAGE_OBJECTS_MAX, TRANSFER_BYTES};
 use crate::{Error, Result};
 use async_trait::async_trait;
 use azure::BlobDeleter;
 use bytes::Bytes;
 use failure::to_io;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{GetOptions, MultipartId, ObjectStore, ObjectStoreExt, PutPayload};
 use settings::{Environment, Variables};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use transport::Connector;
 use trust::Trust;
+use versions::{VersionLister, VersionedBucket};
 
 /// The number of attempts for a request that the client does not retry itself.
 const ATTEMPTS: usize = 3;
@@ -42,14 +45,16 @@ pub(super) enum Cloud {
     Google,
 }
 
-trait Store: ObjectStore + MultipartStore {}
+trait Store: ObjectStore + MultipartStore + PaginatedListStore {}
 
-impl<T: ObjectStore + MultipartStore> Store for T {}
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> Store for T {}
 
 pub(crate) struct Bucket {
     store: Arc<dyn Store>,
     /// Only Azure has one.
     deleter: Option<BlobDeleter>,
+    /// Only S3 has one.
+    versions: Option<VersionLister>,
     prefix: Path,
 }
 
@@ -83,12 +88,16 @@ impl Cloud {
     }
 }
 
-impl Bucket {
-    /// Opens `BUCKET/PREFIX`.
-    pub(super) fn open(cloud: Cloud, location: &str, options: &BucketOptions) -> Result<Bucket> {
-        Bucket::open_in(&std::env::vars_os().collect(), cloud, location, options)
-    }
+/// Opens `BUCKET/PREFIX`.
+pub(super) fn open(cloud: Cloud, location: &str, options: &BucketOptions) -> Result<Arc<dyn Storage>> {
+    let mut bucket = Bucket::open_in(&std::env::vars_os().collect(), cloud, location, options)?;
+    Ok(match bucket.versions.take_if(|_| options.s3_versions) {
+        Some(lister) => Arc::new(VersionedBucket { bucket, lister }),
+        None => Arc::new(bucket),
+    })
+}
 
+impl Bucket {
     fn open_in(environment: &Environment, cloud: Cloud, location: &str, options: &BucketOptions) -> Result<Bucket> {
         let (family, replacements) = cloud.variables();
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
@@ -105,44 +114,80 @@ impl Bucket {
         let prefix = Path::parse(prefix).map_err(|error| settings::unusable(error.into()))?;
         let variables = Variables::select(environment, &options.variable_prefix, family)?;
         let connector = Connector::new(Trust::load(environment, &variables)?);
-        let (store, deleter): (Arc<dyn Store>, _) = match cloud {
-            Cloud::S3 => (Arc::new(s3::open(bucket, &variables, options, &connector)?), None),
-            Cloud::Google => (Arc::new(google::open(bucket, &variables, options, &connector)?), None),
+        let (store, deleter, versions): (Arc<dyn Store>, _, _) = match cloud {
+            Cloud::S3 => {
+                let (store, versions) = s3::open(bucket, &variables, options, &connector)?;
+                (Arc::new(store), None, Some(versions))
+            }
+            Cloud::Google => (
+                Arc::new(google::open(bucket, &variables, options, &connector)?),
+                None,
+                None,
+            ),
             Cloud::Azure => {
                 let (store, deleter) = azure::open(bucket, &variables, options, &connector)?;
-                (Arc::new(store), Some(deleter))
+                (Arc::new(store), Some(deleter), None)
             }
         };
-        Ok(Bucket { store, deleter, prefix })
+        Ok(Bucket {
+            store,
+            deleter,
+            versions,
+            prefix,
+        })
     }
 
     fn path(&self, relative: &str) -> Path {
         self.prefix.parts().chain(relative.split('/').map(Into::into)).collect()
     }
+
+    async fn read_version(&self, path: &str, range: Option<Range<u64>>, version: Option<String>) -> io::Result<Bytes> {
+        let options = GetOptions {
+            range: range.map(Into::into),
+            version,
+            ..Default::default()
+        };
+        let object = self.store.get_opts(&self.path(path), options).await.map_err(to_io)?;
+        Ok(object.bytes().await?)
+    }
 }
 
 #[async_trait]
 impl Storage for Bucket {
+    fn advice_on_deletions(&self) -> &'static str {
+        if self.versions.is_none() {
+            return "";
+        }
+        "; if objects were deleted from a bucket with versioning or Object Lock, read them with --s3-versions"
+    }
+
     async fn folders(&self) -> io::Result<Vec<String>> {
         let listing = self.store.list_with_delimiter(Some(&self.prefix)).await?;
         let names = listing.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_string).collect())
     }
 
-    async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let listing = self.store.list_with_delimiter(Some(&self.path(folder))).await?;
-        let objects = listing.objects.iter().map(|object| {
+    async fn list(&self, request: &PageRequest) -> io::Result<Page> {
+        let prefix = format!("{}/{}", self.path(&request.folder), request.start);
+        let options = PaginatedListOptions {
+            delimiter: Some("/".into()),
+            max_keys: Some(request.limit.min(BUCKET_PAGE_OBJECTS_MAX)),
+            page_token: request.token.clone(),
+            ..Default::default()
+        };
+        let page = self.store.list_paginated(Some(&prefix), options).await?;
+        let objects = page.result.objects.iter().map(|object| {
             let name = object.location.filename().unwrap_or_default();
-            (format!("{folder}/{name}"), object.size)
+            (format!("{}/{name}", request.folder), object.size)
         });
-        Ok(objects.collect())
+        Ok(Page {
+            objects: objects.collect(),
+            next: page.page_token.filter(|token| !token.is_empty()),
+        })
     }
 
     async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        Ok(match range {
-            Some(range) => self.store.get_range(&self.path(path), range).await?,
-            None => self.store.get(&self.path(path)).await?.bytes().await?,
-        })
+        self.read_version(path, range, None).await
     }
 
     async fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {

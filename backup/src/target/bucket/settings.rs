@@ -11,6 +11,8 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Default)]
 pub struct BucketOptions {
     pub s3_endpoint: Option<String>,
+    /// Whether to read an S3 bucket's objects as they were written, whatever has been deleted or replaced since.
+    pub s3_versions: bool,
     /// Whether credentials may come from the platform: a workload identity, a metadata service or a cloud's CLI.
     pub platform_credentials: bool,
     /// If any of a store's variables is also set with this before its name, only such variables apply. So one command

@@ -99,6 +99,16 @@ fn bucket(handle: impl Fn(&mut Connection, usize) -> io::Result<()> + Send + Syn
     open(Cloud::S3, &variables).unwrap()
 }
 
+async fn list(bucket: &Bucket, folder: &str) -> Vec<(String, u64)> {
+    let request = PageRequest {
+        folder: folder.to_string(),
+        start: String::new(),
+        limit: 10,
+        token: None,
+    };
+    bucket.list(&request).await.unwrap().objects
+}
+
 async fn upload(bucket: &Bucket, bytes: &'static str) -> io::Result<()> {
     bucket.upload("a").await?.append(bytes.into()).await?.finish().await
 }
@@ -134,7 +144,7 @@ async fn foreign_keys_are_left_out_of_listings() {
     let bucket = bucket(move |connection, _| respond(connection, 200, &listing));
     assert_eq!(bucket.folders().await.unwrap(), ["t"]);
     let expected = [("t/a".to_string(), 7), ("t/z".to_string(), 7)];
-    assert_eq!(bucket.list("t").await.unwrap(), expected);
+    assert_eq!(list(&bucket, "t").await, expected);
 }
 
 #[tokio::test]
@@ -260,6 +270,22 @@ async fn server_that_never_responds_fails_each_kind_of_request() {
     );
     assert!(read.is_err() && small.is_err());
     assert!(large.unwrap_err().to_string().contains("the upload stalled"));
+}
+
+#[tokio::test]
+async fn archived_object_is_damaged_and_no_failure_of_the_target() {
+    for (cloud, status, code) in [
+        (Cloud::S3, 403, "InvalidObjectState"),
+        (Cloud::Azure, 409, "BlobArchived"),
+    ] {
+        let endpoint = serve_text(move |_| (status, format!("<Error><Code>{code}</Code></Error>")));
+        let target = crate::BackupTarget::new("bucket", Arc::new(bucket_at(cloud, &endpoint)));
+        let error = target.read("a", None).await.unwrap_err();
+        assert!(
+            matches!(error, Error::Damaged { .. }) && error.to_string().contains("archived"),
+            "{error}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -432,7 +458,7 @@ async fn azure_lists_a_folder_of_two_levels_without_foreign_names() {
         (200, listing)
     });
     let bucket = bucket_at(Cloud::Azure, &endpoint);
-    assert_eq!(bucket.list("t/heads").await.unwrap(), [("t/heads/a".to_string(), 7)]);
+    assert_eq!(list(&bucket, "t/heads").await, [("t/heads/a".to_string(), 7)]);
     assert!(bucket.folders().await.is_err());
 }
 

@@ -9,6 +9,7 @@ use super::listing;
 use super::signer::Signer;
 use super::trust::Trust;
 use crate::limits::{BUCKET_DOCUMENT_BYTES_MAX, BUCKET_RESPONSE_DOUBLINGS_MAX};
+use crate::target::Archived;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::StatusCode;
@@ -231,6 +232,7 @@ async fn filter_error(response: HttpResponse, secrets: &[String], is_change: boo
         .fold(body, |body, secret| body.replace(secret, "[hidden]"));
     match Refusal::of(parts.status, &body).filter(|_| is_change) {
         Some(refusal) => Err(HttpError::new(HttpErrorKind::Unknown, refusal)),
+        None if failure::names_archive(&body) => Err(HttpError::new(HttpErrorKind::Unknown, Archived)),
         None => Ok(HttpResponse::from_parts(parts, body.into())),
     }
 }

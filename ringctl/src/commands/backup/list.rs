@@ -6,9 +6,8 @@ use crate::online::terminal;
 use crate::progress::Progress;
 use crate::source::{IdentityFlags, TargetFlags};
 use crate::table::{self, Table};
-use ringd_backup::BackupTarget;
-use ringd_backup::Moment;
-use ringd_backup::catalog::{self, BackupTimeline};
+use ringd_backup::catalog::{self, BackupTimeline, Gap};
+use ringd_backup::{BackupTarget, Lack, Moment};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -103,7 +102,41 @@ fn to_table(timelines: &[BackupTimeline]) -> String {
         }
     }
     let headings = vec!["timeline", "revisions", "from", "to", "full", "size"];
-    Table { headings, rows }.render()
+    Table { headings, rows }.render() + &gaps_table(timelines)
+}
+
+fn gaps_table(timelines: &[BackupTimeline]) -> String {
+    let row = |id: &str, gap: Gap| {
+        let end = |describe: fn(Moment) -> String| gap.until.map_or("the end".to_string(), describe);
+        vec![
+            id.to_string(),
+            format!(
+                "{} and {}",
+                gap.after.revision,
+                end(|moment| moment.revision.to_string())
+            ),
+            gap.after.time.to_string(),
+            end(|moment| moment.time.to_string()),
+            lack_name(gap.lack).to_string(),
+        ]
+    };
+    let rows = timelines
+        .iter()
+        .flat_map(|timeline| timeline.gaps().into_iter().map(|gap| row(&timeline.id, gap)));
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() {
+        return String::new();
+    }
+    let headings = vec!["gap in timeline", "between revisions", "from", "to", "lacks"];
+    format!("\n{}", Table { headings, rows }.render())
+}
+
+fn lack_name(lack: Lack) -> &'static str {
+    match lack {
+        Lack::Times => "times",
+        Lack::Metadata => "metadata",
+        Lack::Users => "users",
+    }
 }
 
 fn to_json(timelines: &[BackupTimeline]) -> String {
@@ -111,6 +144,9 @@ fn to_json(timelines: &[BackupTimeline]) -> String {
     let timeline = |timeline: &BackupTimeline| {
         let ranges = timeline.spans().into_iter().map(
             |span| json!({"first": moment(span.first), "last": moment(span.last), "full_backups": span.full_backups}),
+        );
+        let gaps = timeline.gaps().into_iter().map(
+            |gap| json!({"after": moment(gap.after), "until": gap.until.map(moment), "lacks": lack_name(gap.lack)}),
         );
         json!({
             "id": timeline.id,
@@ -120,6 +156,7 @@ fn to_json(timelines: &[BackupTimeline]) -> String {
             "clock_steps": timeline.clock_steps(),
             "size": timeline.size(),
             "ranges": ranges.collect::<Vec<_>>(),
+            "gaps": gaps.collect::<Vec<_>>(),
             "problems": timeline.problems(),
         })
     };

@@ -15,7 +15,7 @@ pub(crate) enum Backup {
     /// it is stopped, and retries if the cluster or the target fails.
     #[command(override_usage = "<URL>")]
     Run(run::BackupRunArgs),
-    /// Lists the revisions and times that can be restored
+    /// Lists the revisions and times that can be restored, and the gaps in them
     #[command(override_usage = "<URL>")]
     List(list::List),
     /// Reads the whole backup, and lists the revisions and times that can be restored
@@ -23,7 +23,7 @@ pub(crate) enum Backup {
     Verify(list::BackupVerifyArgs),
     /// Writes the state at a backed-up revision or time as a file for `snapshot restore`
     ///
-    /// Without --to-revision or --to-time, writes the latest state. The cluster is not contacted.
+    /// Without --to-revision or --to-time, writes the latest whole moment. The cluster is not contacted.
     #[command(override_usage = "<URL> --output <file>")]
     Restore(restore::Restore),
 }

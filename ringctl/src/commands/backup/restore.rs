@@ -24,7 +24,7 @@ pub(crate) struct Restore {
     /// The file to write; an existing one is kept under another name, unless it is an earlier output and not newer
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Restore although the backup lacks a change of users before that moment, such as a password in etcd
+    /// Restore the keys of a moment although the backup lacks its users, roles, quotas or leases
     #[arg(long)]
     allow_stale_users: bool,
     /// Do nothing if this path exists, such as a member's WAL; for init containers
@@ -55,8 +55,10 @@ impl Restore {
             true => StaleUsers::Warn,
             false => StaleUsers::Refuse,
         };
-        // The existing file stays in its place until the new one is complete.
-        let must_keep = output_file::must_keep(output, |start, _| is_restored_file(start)).map_err(Failure::error)?;
+        let must_keep = || output_file::must_keep(output, |start, _| is_restored_file(start)).map_err(Failure::error);
+        // This only refuses a wrong name early. The file can change during the restore.
+        must_keep()?;
+        // An existing file stays in its place until the new one is complete.
         let staged = output_file::existing(output).map(|_| output_file::unused_name(output, "restored"));
         let written = staged.as_ref().unwrap_or(output);
         let progress = Activity::fraction("restoring");
@@ -69,7 +71,7 @@ impl Restore {
         };
         drop(progress);
         if let Some(staged) = &staged {
-            if must_keep {
+            if must_keep()? {
                 output_file::keep(output, "backup restore").map_err(Failure::error)?;
             } else {
                 keep_if_newer(output, staged)?;

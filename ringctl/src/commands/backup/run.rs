@@ -69,7 +69,7 @@ impl BackupRunArgs {
         };
         // Blocks are compressed on changing threads, each of which would keep its buffers.
         ringd_reactor::allocator::unmap_large_buffers();
-        let target = self.target.open(url)?;
+        let target = self.target.open_for_writing(url)?;
         let (connector, _) = invocation.connector()?;
         let client = connector.connect_lazily()?;
         log::enable(tracing::Level::INFO);

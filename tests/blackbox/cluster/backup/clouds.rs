@@ -65,6 +65,40 @@ fn backup_to_s3_with_object_lock_and_a_private_ca_works_and_errors_name_their_ca
     confined::in_network_namespace(move || back_up_to_minio(program));
 }
 
+fn signed_curl(certificate: &str) -> Command {
+    let mut curl = curl(certificate);
+    curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "test-key:test-secret"]);
+    curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+    curl
+}
+
+/// Overwrites and deletes every object of a locked backup, and then starts another backup there.
+fn restore_deleted_objects(backup: &BackupFixture, request: &dyn Fn(&[&str], &str) -> String) {
+    let expected = assert_succeeds(backup.restore(&[])).out;
+    let file = fs::read(backup.path("restored.db")).unwrap();
+    let listing = request(&["-XGET"], "?list-type=2");
+    for rest in listing.split("<Key>").skip(1) {
+        let path = format!("/{}", rest.split_once('<').unwrap().0);
+        if path.ends_with(".full") {
+            let checksum = "content-md5: ndTkYSaMgDT1yFZOFVxnpg==";
+            request(&["-XPUT", "-H", checksum, "--data-binary", "x"], &path);
+        }
+        request(&["-XDELETE"], &path);
+    }
+    assert_fails(backup.restore(&[]), &["has no backup", "--s3-versions"]);
+    assert_fails(backup.run("run", &["--s3-versions"]), &["only for commands that read"]);
+    assert_succeeds(backup.run("verify", &["--s3-versions"]));
+    assert_eq!(assert_succeeds(backup.restore(&["--s3-versions"])).out, expected);
+    assert!(fs::read(backup.path("restored.db")).unwrap() == file);
+    // The other checks need a backup that is visible.
+    let mut next = BackupFixture::new();
+    next.url.clone_from(&backup.url);
+    next.environment.clone_from(&backup.environment);
+    let server = Server::subject(&[]);
+    next.start(&server.address(), &[]);
+    next.wait_for_revision(1);
+}
+
 fn back_up_to_minio(program: PathBuf) {
     let mut backup = BackupFixture::new();
     let directory = tempfile::tempdir().unwrap();
@@ -87,10 +121,8 @@ fn back_up_to_minio(program: PathBuf) {
     command.args(["server", "--address=127.0.0.1:9000", "--certs-dir=.", "data"]);
     let _minio = BucketServer::spawn(&mut command, directory.path());
     let request = |path: &str, arguments: &[&str]| {
-        let mut curl = curl(&certificate);
-        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "test-key:test-secret"]);
-        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-XPUT"]);
-        output(curl.args(arguments).arg(format!("{MINIO}/{path}")))
+        let mut curl = signed_curl(&certificate);
+        output(curl.arg("-XPUT").args(arguments).arg(format!("{MINIO}/{path}")))
     };
     wait::until("the bucket", || {
         request("locked", &["-H", "x-amz-bucket-object-lock-enabled: true"]).code == Some(0)
@@ -105,6 +137,10 @@ fn back_up_to_minio(program: PathBuf) {
     fs::write(&bundle, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     backup.environment.push(("AWS_CA_BUNDLE", bundle.display().to_string()));
     back_up_restore_and_expire(&mut backup);
+    restore_deleted_objects(&backup, &|method, path| {
+        let mut curl = signed_curl(&certificate);
+        assert_succeeds(output(curl.args(method).arg(format!("{MINIO}/locked{path}")))).out
+    });
     let other_name = "--s3-endpoint=https://localhost:9000";
     assert_fails(backup.run("list", &[other_name]), &["not valid for name"]);
     backup.environment[3].0 = "SSL_CERT_FILE";

@@ -24,10 +24,7 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
         backup.wait_for_revision(put(&server, "key", value));
     }
     backup.stop();
-    let segments = backup.objects("segment");
-    let [.., middle, last] = &segments[..] else {
-        panic!("{segments:?}")
-    };
+    let [middle, last] = &[3, 4].map(|revision| backup.segment_with(revision));
     for (segment, restorable) in [(middle, 2), (last, 3)] {
         let (bytes, moment) = (
             fs::read(segment).unwrap(),
@@ -59,7 +56,8 @@ fn damaged_segment_is_named_with_the_last_restorable_moment() {
 
     // Without the backup's heads, nothing shows that the last segment is missing.
     let head = last.with_file_name("heads");
-    let moves = [(&head, backup.path("head")), (last, backup.path("last"))];
+    let later = Vec::from_iter(backup.objects("segment").into_iter().filter(|segment| segment >= last));
+    let moves = Vec::from_iter(later.iter().chain([&head]).map(|path| (path, backup.path(name(path)))));
     moves.iter().for_each(|(path, away)| fs::rename(path, away).unwrap());
     let warning = assert_succeeds(backup.restore(&[])).error;
     assert!(warning.contains("later than 3"), "{warning}");

@@ -1,6 +1,6 @@
 //! Restores equal the cluster's history, although the backup process and the leader were killed under load.
 
-use super::harness::{BackupFixture, assert_same_history, assert_succeeds, put};
+use super::harness::{BackupFixture, assert_fails, assert_same_history, assert_succeeds, put};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd_client::Client;
@@ -93,8 +93,19 @@ fn restores_equal_the_cluster_after_kills_of_the_backup_and_the_leader() {
     assert_succeeds(backup.run("verify", &[]));
     for _ in 0..kills {
         let revision = random.random_range(2..=last);
+        // A member that has restarted lacks the changes of leases for a backup that was down meanwhile.
+        let is_in_gap = backup
+            .gaps()
+            .iter()
+            .any(|(after, until, lack)| lack == "metadata" && (after + 1..*until).contains(&revision));
+        let mut flags = vec![format!("--to-revision={revision}")];
+        if is_in_gap {
+            assert_fails(backup.restore(&[&flags[0]]), &["lacks the changes of leases"]);
+            flags.push("--allow-stale-users".to_string());
+        }
+        let flags = Vec::from_iter(flags.iter().map(String::as_str));
         for program in [Program::Ringd, Program::Reference] {
-            let restored = backup.serve(program, &["--to-revision", &revision.to_string()]);
+            let restored = backup.serve(program, &flags);
             assert_same_history(&cluster.members[0], &restored, revision);
         }
     }

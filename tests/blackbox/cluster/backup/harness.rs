@@ -200,6 +200,19 @@ impl BackupFixture {
             .collect()
     }
 
+    /// The revisions before and after each gap, and what it lacks.
+    pub fn gaps(&self) -> Vec<(i64, i64, String)> {
+        let gaps = self
+            .timelines()
+            .into_iter()
+            .filter_map(|timeline| timeline["gaps"].as_array().cloned());
+        let revision = |moment: &Value| moment["revision"].as_i64().unwrap_or(i64::MAX);
+        let lack = |gap: &Value| gap["lacks"].as_str().unwrap().to_string();
+        gaps.flatten()
+            .map(|gap| (revision(&gap["after"]), revision(&gap["until"]), lack(&gap)))
+            .collect()
+    }
+
     /// The files in the backup directory that have this extension, in order.
     pub fn objects(&self, extension: &str) -> Vec<PathBuf> {
         let children = |path: &Path| {
@@ -214,6 +227,16 @@ impl BackupFixture {
         paths.retain(|path| path.extension().is_some_and(|found| found == extension));
         paths.sort();
         paths
+    }
+
+    /// The segment that has a revision. Others can follow it that have none.
+    pub fn segment_with(&self, revision: i64) -> PathBuf {
+        let has_revision = |path: &PathBuf| {
+            let fields = path.file_name().unwrap().to_str().unwrap().split('-');
+            let bounds = Vec::from_iter(fields.skip(1).take(2).map(|field| field.parse::<i64>().unwrap()));
+            bounds[0] < revision && revision <= bounds[1]
+        };
+        self.objects("segment").into_iter().find(has_revision).unwrap()
     }
 
     pub fn restore(&self, flags: &[&str]) -> CommandOutput {

@@ -5,7 +5,6 @@ use ringd_client::proto::{
     DeleteRangeRequest, HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
     TxnRequest,
 };
-use std::time::Duration;
 use support::incompressible;
 use support::server::{Program, Server};
 
@@ -109,7 +108,13 @@ fn restore_leases_of(program: Program) {
     call(&restored, LeaseRevokeRequest { id: 3 });
     assert_eq!(contents(&restored), [""; 0]);
     assert_eq!(leases(&backup.serve(Program::Ringd, &[])), [(4, 1004)]);
-    let warned = assert_succeeds(backup.restore(&["--to-revision", &unrecorded.to_string()]));
+    // Only ringd has kept the changes for the backup.
+    let unrecorded = format!("--to-revision={unrecorded}");
+    assert_eq!(
+        backup.restore(&[&unrecorded]).code == Some(0),
+        program == Program::Ringd
+    );
+    let warned = assert_succeeds(backup.restore(&[&unrecorded, "--allow-stale-users"]));
     let is_guessed = warned.error.contains("the TTL of 1 leases was not recorded");
     assert_eq!(is_guessed, program == Program::Reference, "{warned:?}");
 }
@@ -152,8 +157,6 @@ fn restore_by_time_never_includes_a_later_write() {
     backup.wait_for_revision(put(&server, "key", "bad"));
     backup.stop();
     put(&server, "key", "while the backup was down");
-    // Wait longer than the uncertainty in a restore's time that is accepted without a warning.
-    std::thread::sleep(Duration::from_secs(6));
     let down = now();
     assert_fails(
         backup.restore(&["--to-time", &down]),
@@ -166,11 +169,9 @@ fn restore_by_time_never_includes_a_later_write() {
         contents(&backup.serve(Program::Ringd, &["--to-time", &idle])),
         ["key=good"]
     );
-    let uncertain = assert_succeeds(backup.restore(&["--to-time", &down]));
-    assert!(uncertain.out.starts_with("Restored revision 3 "), "{uncertain:?}");
-    assert!(
-        uncertain.error.contains("was not following the cluster"),
-        "{uncertain:?}"
+    assert_fails(
+        backup.restore(&["--to-time", &down]),
+        &["was not following the cluster from revision 3 at"],
     );
     assert_fails(
         backup.restore(&["--to-time", &too_early]),

@@ -6,6 +6,7 @@ mod clouds;
 mod damage;
 pub mod encryption;
 mod faults;
+mod gaps;
 pub mod harness;
 mod history;
 mod memory;

@@ -5,8 +5,9 @@ use super::harness::*;
 use std::fs;
 use support::server::{Program, Server};
 
-fn corrupt_last_segment(backup: &BackupFixture) {
-    let segment = backup.objects("segment").pop().unwrap();
+fn corrupt_segment_with(backup: &BackupFixture, revision: i64) {
+    backup.wait_for_revision(revision);
+    let segment = backup.segment_with(revision);
     let mut bytes = fs::read(&segment).unwrap();
     let offset = bytes.len() - 20;
     bytes[offset] ^= 1;
@@ -33,10 +34,12 @@ fn proof_finds_corruption_with_and_without_the_private_key() {
         assert_eq!(backup.metric("proof_partial") == 1.0, is_partial);
         assert_eq!(backup.log().contains("pass --identity"), is_partial);
 
-        corrupt_last_segment(&backup);
+        // On etcd, the new role has taken a full backup, which needs no earlier segment.
+        let full_backups = backup.metric("full_backups_total");
+        corrupt_segment_with(&backup, put(&server, "key", "later"));
         assert!(!backup.prove());
         backup.wait_for_log("is corrupt");
-        backup.wait_for_metric("full_backups_total", 2.0);
+        backup.wait_for_metric("full_backups_total", full_backups + 1.0);
         // The result outlives the process.
         backup.wait_for_now();
         backup.stop();

@@ -5,7 +5,8 @@
 //! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
 //! `digests` has that same history, from commit 54ea0ee1, and a file of its `snapshot save`.
 //! `dfadc4b7`, `340c4f4c` and `2e59308d` are from those commits, and end in the same state. `backup-v2` has users, a
-//! quota and a lease that only its segments hold.
+//! quota and a lease that only its segments hold. In `backup-v3` the backup was down for the revisions 3 and 4, and for 5
+//! to 7 while the member restarted.
 
 use super::harness::*;
 use ringd_client::proto::LeaseTimeToLiveRequest;
@@ -66,6 +67,21 @@ fn sample_of_format_2_restores_its_metadata_and_is_continued() {
         700
     );
     assert_eq!(continue_with(&mut backup, &server), [(2, 6)]);
+}
+
+#[test]
+fn sample_of_format_3_has_its_gaps_and_is_continued() {
+    let mut backup = copy_of_folder("backup-v3");
+    assert_eq!(
+        backup.gaps(),
+        [(2, 4, "times".to_string()), (4, 7, "metadata".to_string())]
+    );
+    assert!(control(&backup.serve(Program::Ringd, &["--to-revision=3"]), "quota list").contains("/t/"));
+    assert_fails(backup.restore(&["--to-revision=6"]), &["lacks the changes of leases"]);
+    let server = backup.serve(Program::Ringd, &[]);
+    assert_eq!(contents(&server), ["a=7", "leased=4"]);
+    assert_eq!(control(&server, "user list"), "ann\n");
+    assert_eq!(continue_with(&mut backup, &server), [(2, 8)]);
 }
 
 /// The current version is exempt, because the other tests restore what it writes.

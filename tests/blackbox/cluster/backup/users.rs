@@ -6,6 +6,11 @@ use std::fs;
 use support::server::{Program, Server};
 use support::{incompressible, wait};
 
+fn unix_seconds(time: &str) -> i64 {
+    let mut date = std::process::Command::new("date");
+    output(date.args(["+%s", "-d", time])).out.trim().parse().unwrap()
+}
+
 #[test]
 fn withheld_password_stops_the_age_and_no_deleted_user_returns_unasked() {
     let server = Server::reference(&["--bcrypt-cost=4"]);
@@ -23,7 +28,12 @@ fn withheld_password_stops_the_age_and_no_deleted_user_returns_unasked() {
     let last = put(&server, "key", "3");
     wait::until("the segment", || backup.ranges()[0].1 == last);
 
-    backup.wait_for_metric("age_seconds", 2.0);
+    // A backup that ends within a few seconds of its latest whole moment would restore that.
+    let seconds = |time: &serde_json::Value| unix_seconds(time.as_str().unwrap());
+    wait::until("later polls", || {
+        let timeline = backup.timelines().remove(0);
+        seconds(&timeline["ranges"][0]["last"]["time"]) > seconds(&timeline["gaps"][0]["after"]["time"]) + 4
+    });
     assert_eq!(backup.metric("revision"), 2.0);
     for flags in [&[][..], &["--to-revision=3"]] {
         let texts = ["users or roles changed", "revision 2 at", "--allow-stale-users"];
@@ -120,16 +130,19 @@ fn tenants_cost_no_full_backup_and_every_revision_restores() {
 }
 
 #[test]
-fn etcd_takes_full_backups_only_for_passwords_and_at_a_bounded_rate() {
+fn etcd_takes_full_backups_for_changes_of_users_at_a_bounded_rate() {
     let server = Server::reference(&["--bcrypt-cost=4"]);
     add_tenant(&server, "ann");
     add_tenant(&server, "bob");
-    let backup = BackupFixture::of(&server, &[]);
+    let mut backup = BackupFixture::of(&server, &[]);
+    backup.stop();
     for line in ["role add new", "user grant-role ann new", "user delete bob"] {
         control(&server, line);
-        backup.wait_for_now();
     }
-    assert_eq!(backup.objects("full").len(), 1);
+    let started = std::time::Instant::now();
+    backup.start(&server.address(), &[]);
+    backup.wait_for_now();
+    assert_eq!(backup.objects("full").len(), 2);
     let restored = backup.serve(Program::Reference, &[]);
     assert_eq!(control(&restored, "user list"), "ann\n");
     assert_eq!(control(&restored, "user get ann"), control(&server, "user get ann"));
@@ -138,7 +151,6 @@ fn etcd_takes_full_backups_only_for_passwords_and_at_a_bounded_rate() {
     control(&restored, "auth enable");
     control(&restored, "put /ann/later value --user=ann:secret-ann");
 
-    let started = std::time::Instant::now();
     for tenant in 0..10 {
         let revision = add_tenant(&server, &format!("t{tenant}"));
         wait::until("the segment", || backup.ranges()[0].1 == revision);

@@ -74,7 +74,7 @@ fn backup_history_continues_after_a_damaged_segment_and_fails() {
     let mut backup = BackupFixture::of(&server, &[]);
     backup.wait_for_revision(put(&server, "/a", "1"));
     backup.wait_for_revision(put(&server, "/a", "2"));
-    let damaged = backup.objects("segment").pop().unwrap();
+    let damaged = backup.segment_with(3);
     let last = put(&server, "/a", "3");
     backup.wait_for_revision(last);
     server.compact(last);
