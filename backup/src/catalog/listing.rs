@@ -49,7 +49,12 @@ pub async fn load(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
 
 /// Like [`load`], with only the objects of `extent`.
 pub(crate) async fn load_some(target: &BackupTarget, extent: Extent) -> Result<Vec<BackupTimeline>> {
-    let timelines = load_back_to(target, extent, |_| false).await?;
+    let mut timelines = load_back_to(target, extent, |_| false).await?;
+    // A backup counts from 1 again after its objects were deleted, and their versions can still be read.
+    let number = |timeline: &BackupTimeline| name::timeline_number(&timeline.id);
+    if timelines.windows(2).any(|pair| number(&pair[0]) == number(&pair[1])) {
+        timelines.sort_by_cached_key(|timeline| timeline.end().time);
+    }
     if timelines.is_empty() {
         let message = format!("{} has no backup{}", target.url(), target.advice_on_deletions());
         return Err(Error::NotRestorable(message));

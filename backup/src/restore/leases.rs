@@ -15,8 +15,12 @@ pub(crate) struct LeaseTable {
     /// Every lease found in the backup so far, including expired and revoked ones.
     known: HashMap<i64, Lease>,
     alive: HashSet<i64>,
-    /// The lease of each key that has one.
-    attached: HashMap<Box<[u8]>, i64>,
+    /// The revision at which each lease has last ended, if that was recorded.
+    ended: HashMap<i64, i64>,
+    /// The first grant of each lease after the restore point.
+    later: HashMap<i64, Lease>,
+    /// The lease of each key that has one, and the revision that has attached it.
+    attached: HashMap<Box<[u8]>, (i64, i64)>,
 }
 
 impl LeaseTable {
@@ -40,32 +44,46 @@ impl LeaseTable {
     }
 
     fn apply(&mut self, changes: &MetadataChanges) {
+        let mut ended = changes.ended.clone();
         if changes.is_complete {
             let listed: HashSet<i64> = changes.alive.iter().copied().collect();
-            self.alive.retain(|id| listed.contains(id));
+            ended.extend(self.alive.difference(&listed));
         }
-        for id in &changes.ended {
-            self.alive.remove(id);
+        for id in ended {
+            self.alive.remove(&id);
+            self.ended
+                .extend((changes.revision > 0).then_some((id, changes.revision)));
         }
         changes.granted.iter().for_each(|lease| self.grant(*lease));
     }
 
     fn learn_ttls(&mut self, changes: &MetadataChanges) {
         for lease in &changes.granted {
-            self.known.entry(lease.id).or_insert(*lease);
+            self.later.entry(lease.id).or_insert(*lease);
         }
     }
 
     fn track(&mut self, version: &KeyVersion<'_>) {
         match version.fields.lease {
             0 => self.attached.remove(version.fields.key),
-            lease => self.attached.insert(version.fields.key.into(), lease),
+            lease => self
+                .attached
+                .insert(version.fields.key.into(), (lease, version.revision.main)),
         };
     }
 
     /// The leases to restore, and the number of those whose TTL is unknown.
     pub(crate) fn finish(mut self) -> (Vec<Lease>, usize) {
-        self.alive.extend(self.attached.values());
+        for (id, revision) in self.attached.values() {
+            // The ID has been granted again, so the TTL of the lease that ended says nothing.
+            if !self.alive.contains(id) && self.ended.get(id).is_some_and(|ended| ended < revision) {
+                self.known.remove(id);
+            }
+        }
+        self.alive.extend(self.attached.values().map(|(id, _)| id));
+        for (id, lease) in self.later {
+            self.known.entry(id).or_insert(lease);
+        }
         let unknown = self.alive.iter().filter(|id| !self.known.contains_key(id)).count();
         let lease = |id: &i64| {
             self.known.get(id).copied().unwrap_or(Lease {

@@ -5,7 +5,7 @@ use super::segment::read_segment;
 use super::whole::{self, Coverage, Scope, Shortfall, StaleUsers};
 use super::{RestoreOutcome, SourceBackup};
 use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile};
-use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
+use crate::format::name::{FullBackupName, NOT_SYNCED, PeriodStart, SegmentName};
 use crate::format::record::{BackupRecord, RevisionRecord};
 use crate::{Error, Result, Timestamp};
 use std::time::Duration;
@@ -161,8 +161,9 @@ enum Uncertainty {
 }
 
 impl Uncertainty {
-    /// The uncertainty before `next`, the first revision with a time after the goal's.
-    fn before(next: &RevisionRecord, segment: &SegmentName) -> Option<Uncertainty> {
+    /// The uncertainty before `next`, the first revision with a time after the goal's. `restart` is when a process last
+    /// resumed the timeline before it.
+    fn before(next: &RevisionRecord, segment: &SegmentName, restart: Timestamp) -> Option<Uncertainty> {
         let (from, to) = (Timestamp(next.not_before), Timestamp(next.time));
         if segment.polled.is_some() {
             None
@@ -170,7 +171,8 @@ impl Uncertainty {
             // A poll takes time, so a running clock shows a later time after it than at its start.
             Some(Uncertainty::Frozen(to))
         } else {
-            Some(Uncertainty::Unobserved { from, to: Some(to) })
+            let is_interrupted = from < restart || to.since(from) > UNCERTAINTY_MAX;
+            is_interrupted.then_some(Uncertainty::Unobserved { from, to: Some(to) })
         }
     }
 
@@ -182,7 +184,7 @@ impl Uncertainty {
                  be older than {time}; they are not included, but can be restored with --to-revision"
             ))),
             Uncertainty::Unobserved { from, to }
-                if time <= from || to.unwrap_or(time).since(from) <= UNCERTAINTY_MAX =>
+                if time <= from || to.is_none() && time.since(from) <= UNCERTAINTY_MAX =>
             {
                 Ok(None)
             }
@@ -210,14 +212,22 @@ async fn revision_at(
     goal: &Goal,
 ) -> Result<(i64, Option<Uncertainty>)> {
     let (mut revision, mut synced) = (chain.full.name.revision, NOT_SYNCED);
+    let mut restart = Timestamp(0);
     for segment @ ListedBackupFile { name, .. } in &chain.segments {
+        if let Some(cause) = name.period_start() {
+            restart = if cause == PeriodStart::Restart {
+                name.sealed
+            } else {
+                Timestamp(0)
+            };
+        }
         if goal.compare(name.sequence, name.sealed).is_le() || name.after == name.last {
             revision = revision.max(name.last);
         } else {
             for record in read_segment(&source.target, timeline, *segment, &source.identities).await? {
                 let BackupRecord::Revision(next) = record else { continue };
                 if goal.compare(name.sequence, Timestamp(next.time)).is_gt() && next.revision > revision {
-                    return Ok((revision, Uncertainty::before(&next, name)));
+                    return Ok((revision, Uncertainty::before(&next, name, restart)));
                 }
                 revision = revision.max(next.revision);
             }

@@ -139,7 +139,13 @@ pub async fn replace_provisional_root(
     match replace.await {
         Ok(()) => info!("copied the users with which the source has enabled authentication"),
         // The credentials are just wrong, which the replicator goes on to report.
-        Err(error) => debug!(%error, "the destination has no provisional root user"),
+        Err(Error::Client(error)) if is_denied(&error) => {
+            debug!(%error, "the destination has no provisional root user")
+        }
+        Err(error) => warn!(
+            %error,
+            "failed to log in to the destination by its keys; if the source has compacted its revision, it needs a new copy"
+        ),
     }
 }
 

@@ -97,6 +97,12 @@ fn restore_deleted_objects(backup: &BackupFixture, request: &dyn Fn(&[&str], &st
     let server = Server::subject(&[]);
     next.start(&server.address(), &[]);
     next.wait_for_revision(1);
+    // Both timelines have the number 1, and the later one is behind.
+    let later = format!(
+        "the history broke before timeline {}",
+        next.timelines()[0]["id"].as_str().unwrap()
+    );
+    assert_fails(backup.restore(&["--s3-versions"]), &[&later]);
 }
 
 fn back_up_to_minio(program: PathBuf) {

@@ -151,3 +151,24 @@ fn revision_whose_lease_the_backup_has_missed_is_refused() {
         assert!(backup.prove());
     }
 }
+
+#[test]
+fn lease_of_etcd_that_was_granted_again_has_its_new_ttl() {
+    let server = Server::reference(&[]);
+    grant(&server, 5, 1000);
+    let mut backup = BackupFixture::new();
+    backup.flush_interval = "1s";
+    backup.start(&server.address(), &[]);
+    backup.wait_for_revision(1);
+    call(&server, LeaseRevokeRequest { id: 5 });
+    backup.wait_for_now();
+    grant(&server, 5, 2000);
+    let leased = put_leased(&server, "key", "", 5);
+    // The lookup of the lease is then recorded with a later revision.
+    backup.wait_for_revision(put(&server, "other", ""));
+    let restored = backup.serve(Program::Ringd, &["--to-revision", &leased.to_string()]);
+    assert_eq!(
+        call(&restored, LeaseTimeToLiveRequest { id: 5, keys: false }).granted_ttl,
+        2000
+    );
+}
