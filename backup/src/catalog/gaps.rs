@@ -79,7 +79,13 @@ impl BackupChain {
     /// The gaps that the first `count` segments record, and the one after the last poll.
     pub(crate) async fn gaps(&self, target: &BackupTarget, timeline: &str, count: usize) -> Result<Vec<Gap>> {
         let segments = &self.segments[..count];
-        let unnamed = users::find_gap(target, timeline, self.full, segments).await?;
+        let change = users::first_change(target, timeline, self.full, segments).await?;
+        let unnamed = change.map(|(after, sequence)| Gap {
+            after,
+            until: None,
+            lack: Lack::Users,
+            sequence,
+        });
         let named = segments.iter().filter_map(|segment| Gap::of(&segment.name));
         let tail = Gap {
             after: self.last_poll(),

@@ -1,8 +1,8 @@
 //! The timelines (unbroken cluster histories) in a backup target, and the points in time that they can restore.
 //!
 //! A timeline is a history without jumps: one cluster, every revision. A chain is a full backup and the segments that
-//! follow it, with none missing. Only object names and each timeline's newest head, which records where it ends, are read
-//! here; [`crate::verify`] reads the contents.
+//! follow it, with none missing. Only object names and each timeline's newest head, which records where it ends, are
+//! read here; [`crate::verify`] reads the contents.
 
 mod gaps;
 pub(crate) mod listing;

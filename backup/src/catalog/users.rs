@@ -3,19 +3,20 @@
 //! Each segment's header counts the changes so far that only a full backup can have, which shows if one came after the
 //! full backup.
 
-use super::{Gap, ListedBackupFile};
+use super::ListedBackupFile;
 use crate::format::BackupPosition;
-use crate::format::name::{FullBackupName, Lack, SegmentName};
+use crate::format::name::{FullBackupName, SegmentName};
 use crate::format::object::BackupFileReader;
-use crate::{BackupTarget, Result};
+use crate::{BackupTarget, Moment, Result};
 
-/// The gap from the first change of users or roles in `segments`, which follow `full`.
-pub(super) async fn find_gap(
+/// If users or roles changed in `segments`, which follow `full`: the last moment before that, and the sequence number
+/// of the segment that records the change.
+pub(super) async fn first_change(
     target: &BackupTarget,
     timeline: &str,
     full: ListedBackupFile<FullBackupName>,
     segments: &[ListedBackupFile<SegmentName>],
-) -> Result<Option<Gap>> {
+) -> Result<Option<(Moment, u64)>> {
     let count = segments
         .iter()
         .take_while(|segment| segment.name.polled.is_none())
@@ -44,10 +45,5 @@ pub(super) async fn find_gap(
     segments[..=first_changed]
         .iter()
         .for_each(|segment| end.add_segment(&segment.name));
-    Ok(Some(Gap {
-        after: end.moment,
-        until: None,
-        lack: Lack::Users,
-        sequence: segments[first_changed].name.sequence,
-    }))
+    Ok(Some((end.moment, segments[first_changed].name.sequence)))
 }

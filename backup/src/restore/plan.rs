@@ -180,8 +180,8 @@ impl Uncertainty {
     fn check(&self, revision: i64, time: Timestamp) -> Result<Option<String>> {
         match *self {
             Uncertainty::Frozen(at) => Ok(Some(format!(
-                "the backup's times stood still at {at} after its clock was set back, so revisions after {revision} may \
-                 be older than {time}; they are not included, but can be restored with --to-revision"
+                "the backup's times stood still at {at} after its clock was set back, so revisions after {revision} \
+                 may be older than {time}; they are not included, but can be restored with --to-revision"
             ))),
             Uncertainty::Unobserved { from, to }
                 if time <= from || to.is_none() && time.since(from) <= UNCERTAINTY_MAX =>
@@ -196,8 +196,8 @@ impl Uncertainty {
                 };
                 let to = to.map_or("a restart or a clock step".to_string(), |to| to.to_string());
                 Err(RestorePoint::Time(time).refuse(&format!(
-                    "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may be \
-                     older than that time; choose a revision with --to-revision"
+                    "the backup was not following the cluster from {from} to {to}, so revisions after {revision} may \
+                     be older than that time; choose a revision with --to-revision"
                 )))
             }
         }

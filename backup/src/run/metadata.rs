@@ -1,7 +1,7 @@
 //! Follows the leases, users, roles and quotas, which no watch shows.
 //!
-//! ringd reports each change with its revision. etcd is asked for its leases and its auth status. What either leaves out
-//! is recorded as a gap. etcd withholds passwords, so any change of its users or roles takes a full backup.
+//! ringd reports each change with its revision. etcd is asked for its leases and its auth status. What either leaves
+//! out is recorded as a gap. etcd withholds passwords, so any change of its users or roles takes a full backup.
 
 use super::cluster::Member;
 use super::journal::{Journal, Poll};

@@ -179,8 +179,9 @@ impl Pass<'_> {
         self.is_older(period, clock.age_of(ended), clock.read().time.since(end.time))
     }
 
-    /// The newest intact full backup that is older than the retention period, if there are objects before it. No restore
-    /// to a later time needs those. Its checksums are verified first, because nothing can replace it once they are gone.
+    /// The newest intact full backup that is older than the retention period, if there are objects before it. No
+    /// restore to a later time needs those. Its checksums are verified first, because nothing can replace it once they
+    /// are gone.
     async fn verified_base(&self, timeline: &str) -> Result<Option<FullBackupName>> {
         let (target, clock) = (&self.context.target, &self.context.clock);
         let mut objects = listing::objects(target, timeline, "");

@@ -144,7 +144,8 @@ pub async fn replace_provisional_root(
         }
         Err(error) => warn!(
             %error,
-            "failed to log in to the destination by its keys; if the source has compacted its revision, it needs a new copy"
+            "failed to log in to the destination by its keys; if the source has compacted its revision, it needs a new \
+             copy"
         ),
     }
 }

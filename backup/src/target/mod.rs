@@ -135,8 +135,8 @@ impl BackupTarget {
         self.storage.folders().await.map_err(self.failure("list", ""))
     }
 
-    /// The objects directly in a folder whose names begin with `start`. They are fetched as they are needed, in pages of
-    /// at most `limit`.
+    /// The objects directly in a folder whose names begin with `start`. They are fetched as they are needed, in pages
+    /// of at most `limit`.
     pub(crate) fn list(
         &self,
         folder: &str,

@@ -1,6 +1,6 @@
 //! `get`, `put`, `del` and `compaction`.
 
-use super::{pitfalls, within};
+use super::{ZERO_KEY, pitfalls, within};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, Printer, RangePrinter};
@@ -17,8 +17,6 @@ use std::time::Duration;
 
 /// How long `del` waits before it deletes a range, so that the user can interrupt a mistake.
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
-/// The smallest key, and the range end that means "no upper bound".
-pub(super) const ZERO_KEY: Bytes = Bytes::from_static(b"\0");
 
 /// `get` on the command line. In a transaction, it has no source.
 #[derive(clap::Args)]

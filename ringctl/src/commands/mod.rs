@@ -42,7 +42,11 @@ pub(crate) use parse::{command_tree, etcdctl_command_tree, find_subcommand};
 
 use crate::online::failure::{DEADLINE_EXCEEDED, Failure, Result};
 use crate::online::invocation::Invocation;
+use ringd_client::Bytes;
 use std::time::Duration;
+
+/// The smallest key, and the range end that means "no upper bound".
+const ZERO_KEY: Bytes = Bytes::from_static(b"\0");
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {

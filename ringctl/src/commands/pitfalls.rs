@@ -3,7 +3,7 @@
 //! An unset variable of a script leaves an empty value. That never stands for all keys in a command that changes
 //! something, nor for the default cluster. An operand is never dropped. Under the name `etcdctl`, none of this applies.
 
-use super::kv::ZERO_KEY;
+use super::ZERO_KEY;
 use crate::online::cli::syntax::{CommandPath, ScannedArgs};
 use crate::online::failure::{Failure, Result};
 use crate::online::go;

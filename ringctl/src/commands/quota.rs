@@ -25,7 +25,8 @@ pub(crate) enum Quota {
     /// that is omitted stays as it is, and the value none removes it.
     #[command(override_usage = "<prefix>")]
     Set {
-        /// Maximum size of the keys and values, such as 500MiB, or none; M, Mi and MiB are powers of 1024, MB is one of 1000
+        /// Maximum size of the keys and values, such as 500MiB, or none; M, Mi and MiB are powers of 1024, MB is one of
+        /// 1000
         #[arg(long)]
         bytes: Option<String>,
         /// Maximum number of keys, or none

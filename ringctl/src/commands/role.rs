@@ -1,6 +1,7 @@
 //! The `role` commands.
 
-use super::kv::{ZERO_KEY, prefix_range};
+use super::ZERO_KEY;
+use super::kv::prefix_range;
 use super::pitfalls;
 use crate::online::cli::PositionalArgs;
 use crate::online::failure::{Failure, Result};

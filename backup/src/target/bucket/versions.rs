@@ -1,7 +1,8 @@
 //! Reads an S3 bucket that keeps versions as the backup wrote it.
 //!
-//! Object Lock protects versions, not names: a deletion succeeds, and hides the object behind a delete marker. The backup
-//! replaces no object, so the oldest version of each name is the backup's own, whatever has happened to the name since.
+//! Object Lock protects versions, not names: a deletion succeeds, and hides the object behind a delete marker. The
+//! backup replaces no object, so the oldest version of each name is the backup's own, whatever has happened to the name
+//! since.
 
 use super::Bucket;
 use crate::limits::{BUCKET_DOCUMENT_BYTES_MAX, BUCKET_PAGE_OBJECTS_MAX};

@@ -5,8 +5,8 @@
 //! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
 //! `digests` has that same history, from commit 54ea0ee1, and a file of its `snapshot save`.
 //! `dfadc4b7`, `340c4f4c` and `2e59308d` are from those commits, and end in the same state. `backup-v2` has users, a
-//! quota and a lease that only its segments hold. In `backup-v3` the backup was down for the revisions 3 and 4, and for 5
-//! to 7 while the member restarted.
+//! quota and a lease that only its segments hold. In `backup-v3` the backup was down for the revisions 3 and 4, and for
+//! 5 to 7 while the member restarted.
 
 use super::harness::*;
 use ringd_client::proto::LeaseTimeToLiveRequest;
