@@ -70,7 +70,7 @@ fn sample_of_format_2_restores_its_metadata_and_is_continued() {
 }
 
 #[test]
-fn sample_of_format_3_has_its_gaps_and_is_continued() {
+fn sample_of_format_3_has_its_gaps_and_restores() {
     let mut backup = copy_of_folder("backup-v3");
     assert_eq!(
         backup.gaps(),
@@ -81,7 +81,8 @@ fn sample_of_format_3_has_its_gaps_and_is_continued() {
     let server = backup.serve(Program::Ringd, &[]);
     assert_eq!(contents(&server), ["a=7", "leased=4"]);
     assert_eq!(control(&server, "user list"), "ann\n");
-    assert_eq!(continue_with(&mut backup, &server), [(2, 8)]);
+    // The sample's member has restarted, so the restored one has a lower raft term, and gets a new timeline.
+    assert_eq!(continue_with(&mut backup, &server), [(2, 7), (8, 8)]);
 }
 
 /// The current version is exempt, because the other tests restore what it writes.
