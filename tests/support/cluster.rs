@@ -149,7 +149,9 @@ impl Cluster {
         for member in self.members.iter_mut().filter(|member| member.is_started()) {
             member.wait_until_healthy().expect("a healthy member");
             wait::until("the cluster version is decided", || {
-                (member.http_body("/version")).is_ok_and(|version| version.contains(r#""etcdcluster":"3."#))
+                // A member with TLS is asked at its metrics URL, which has no such path.
+                let pending = [r#""etcdcluster":"not_decided""#, "does not serve"];
+                (member.http_body("/version")).is_ok_and(|body| !pending.iter().any(|text| body.contains(text)))
             });
         }
         self.wait_for_features();
