@@ -160,7 +160,7 @@ pub(crate) struct SegmentName {
     pub gap: Option<(i64, Lack)>,
 }
 
-/// What a backup does not know about the moments in a gap.
+/// The information that a backup lacks for the moments in a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lack {
     /// When the changes were made. Every revision is whole.

@@ -53,7 +53,7 @@ pub struct RestoreOutcome {
     pub warnings: Vec<String>,
 }
 
-/// What a proof compares of a restored moment.
+/// The keys and metadata of a restored moment, in the form that a proof compares.
 pub(crate) struct RestoredState {
     pub keys: KeysDigest,
     pub rows: MetadataRows,

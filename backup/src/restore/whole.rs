@@ -16,7 +16,7 @@ pub enum StaleUsers {
     Warn,
 }
 
-/// What a reader needs of a moment.
+/// The parts of a moment that a reader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Keys,
@@ -54,7 +54,7 @@ pub(super) fn first_poll_after(chain: &BackupChain, goal: &Goal) -> Option<u64> 
 }
 
 impl Coverage<'_> {
-    /// What keeps the moment of `goal`, which has `revision`, from being whole.
+    /// The gap that contains the moment of `goal`, which has `revision`; `None` if that moment is whole.
     pub(super) fn gap_at(&self, goal: &Goal, revision: i64) -> Option<Shortfall> {
         let around = self.gaps_around(goal);
         let has_revisions = |gap: &&Gap| gap.lacks_time_of(gap.after.revision + 1);

@@ -179,7 +179,7 @@ impl MetadataTracker {
     }
 }
 
-/// What the backup does not know about the time between the journal's last poll and `poll`, apart from etcd's users.
+/// The kind of gap between the journal's last poll and `poll`, if there is one. etcd's users are checked separately.
 fn lack_before(journal: &Journal<'_>, poll: &Poll, source: &Source) -> Option<Lack> {
     let position = journal.position();
     let (is_missed, has_changes) = match source {

@@ -171,7 +171,7 @@ async fn prove(session: &BackupUploadSession<'_>, member: &dyn Member, link: u64
     }
 }
 
-/// What a member has besides its keys. `None` is a part that it does not report.
+/// A reading of a member's metadata. `None` is a part that the member does not report.
 #[derive(Default)]
 struct ClusterMetadata {
     rows: Option<RowDigests>,

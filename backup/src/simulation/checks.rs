@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 pub(super) const RETENTION: Duration = Duration::from_secs(100);
 pub(super) const TIMELINE_RETENTION: Duration = Duration::from_secs(250);
-/// A poll that is under way can end this long after a partition has begun.
+/// A poll in flight can end this long after a partition has begun.
 const POLL_LAG: Duration = Duration::from_secs(3);
 /// The backup notices a clock step within this time, and counts it to both clock periods.
 const STEP_LAG: Duration = Duration::from_secs(15);
