@@ -3,7 +3,7 @@
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
 use crate::online::cli::syntax::{CommandPath, find_subcommand};
-use crate::program::Program;
+use crate::online::program::Program;
 use crate::{commands, offline};
 use clap::Command;
 use std::ffi::OsString;

@@ -20,8 +20,6 @@ mod kubernetes;
 mod offline;
 mod online;
 mod output_file;
-mod password;
-mod program;
 mod progress;
 mod replay;
 mod source;
@@ -30,7 +28,7 @@ mod temporary;
 mod trial;
 mod ui;
 
-use program::Program;
+use online::program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
 //! Keeps the doctor's findings in step with all that can go wrong: states, alerts, runbooks and refusals of writes.
 
-use crate::sources::{assert_none, list, read, rust_files};
+use crate::sources::{RustSourceFile, assert_none, list, read, rust_files};
 use std::collections::BTreeSet;
 
 const CHECKS: &str = "ringctl/src/doctor/checks";
@@ -78,7 +78,10 @@ fn everything_that_can_go_wrong_has_a_finding_or_a_reason() {
 fn metrics_that_the_doctor_reads_exist() {
     let page = read("docs/reference/metrics.md");
     let mut problems = Vec::new();
-    for source in rust_files(&["ringctl/src/doctor"]) {
+    let mut sources = rust_files(&["ringctl/src/doctor"]);
+    let scrape = "ringctl/src/online/metrics.rs";
+    sources.push(RustSourceFile::new(scrape, &read(scrape)));
+    for source in sources {
         let is_name = |text: &&str| text.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
         let names = source.text.split('"').filter(is_name);
         let names = names.filter(|name| name.starts_with("ringd_") || name.starts_with("etcd_"));

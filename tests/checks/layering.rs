@@ -23,14 +23,14 @@ const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
     (
         "ringctl/src",
         &[],
-        "stderr columns table temporary progress program password output_file kubernetes online offline source \
+        "stderr columns table temporary progress output_file kubernetes online offline source \
          doctor ui trial replay commands dispatch main",
     ),
     (
         "ringctl/src",
         &["online"],
-        "go json log failure shell terminal exec roles load permissions print cli target tls_flags http tls_check \
-         readiness connect invocation",
+        "program password go json log failure shell terminal exec roles load permissions print cli target tls_flags \
+         http metrics tls_check readiness connect invocation",
     ),
 ];
 

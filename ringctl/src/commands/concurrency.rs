@@ -7,9 +7,9 @@
 use crate::online::failure::{Failure, Result, describe};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Printer, RangePrinter};
+use crate::online::program::Program;
 use crate::online::terminal::StopSignals;
 use crate::online::{exec, log};
-use crate::program::Program;
 use ringd_client::proto::{RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, LockGuard, Session};
 use std::ffi::{OsStr, OsString};

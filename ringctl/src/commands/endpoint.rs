@@ -4,9 +4,9 @@ use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::invocation::Invocation;
 use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
+use crate::online::program::Program;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::program::Program;
 use crate::progress::Activity;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,

@@ -2,7 +2,7 @@
 
 use super::{diff, parse};
 use crate::online::failure::{Failure, Result};
-use crate::program::Program;
+use crate::online::program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

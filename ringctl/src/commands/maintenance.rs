@@ -4,7 +4,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::online::invocation::Invocation;
 use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
-use crate::program::Program;
+use crate::online::program::Program;
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::downgrade_request::DowngradeAction;
 use ringd_client::proto::{

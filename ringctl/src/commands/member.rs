@@ -6,9 +6,9 @@ use super::replace::{self, POLL_INTERVAL, RETRY_TIMEOUT};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, MemberList, MembershipChange, startup_settings};
+use crate::online::program::Program;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::program::Program;
 use ringd_client::proto::{
     self, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, ResponseHeader,

@@ -7,7 +7,7 @@ use super::ZERO_KEY;
 use crate::online::cli::syntax::{CommandPath, ScannedArgs};
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use crate::program::Program;
+use crate::online::program::Program;
 use ringd_client::Bytes;
 
 /// A command, a flag of it that must not be empty, and how to say what an empty value would mean.

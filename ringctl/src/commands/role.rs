@@ -7,7 +7,7 @@ use crate::online::cli::PositionalArgs;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions};
-use crate::program::Program;
+use crate::online::program::Program;
 use ringd_client::Bytes;
 use ringd_client::proto::permission::Type;
 use ringd_client::proto::{

@@ -2,10 +2,10 @@
 
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
+use crate::online::password::{decode, first_word, trimmed, warn_of_blanks};
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
+use crate::online::program::Program;
 use crate::online::terminal;
-use crate::password::{decode, first_word, trimmed, warn_of_blanks};
-use crate::program::Program;
 use clap::ArgAction;
 use ringd_client::proto::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

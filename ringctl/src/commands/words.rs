@@ -2,7 +2,7 @@
 
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use crate::program::Program;
+use crate::online::program::Program;
 use ringd_client::Bytes;
 
 /// Splits at white space. Double quotes take Go's escapes, and single quotes take none.

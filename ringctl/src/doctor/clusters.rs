@@ -4,8 +4,8 @@
 //! and all restores with the default flags get the same two.
 
 use super::discovery::Listing;
-use super::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use super::probe::{Access, Fact, Probe, Unknown};
+use crate::online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use tokio::time::Instant;
 
 /// A process's start time follows from the boot time, which the kernel rounds to a second and moves with the clock.

@@ -1,10 +1,10 @@
 //! Finds the members from the given endpoints, without a quorum.
 
-use super::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use super::probe::{Access, Contact, Unknown, by};
 use super::settings::Settings;
 use super::text::clean;
 use crate::online::failure::{Failure, FailureKind, Result, exit};
+use crate::online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringd_client::Reason;
 use ringd_client::proto::MemberListRequest;

@@ -1,8 +1,8 @@
 //! What a member can run out of, and how much of it is used.
 
-use super::metrics::Scrape;
 use super::probe::Probe;
 use super::text::bytes;
+use crate::online::metrics::Scrape;
 use ringd_reactor::limits::{DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
 use serde::Serialize;
 use std::fmt;

@@ -15,7 +15,6 @@ mod hashes;
 mod headroom;
 mod health;
 mod limits;
-mod metrics;
 mod overview;
 mod ports;
 mod probe;
@@ -27,7 +26,6 @@ mod write_time;
 
 pub(crate) use bundle::{Dashboard, STYLE, colour, document, escape, figure, stored_page};
 pub(crate) use flags::ExaminationFlags;
-pub(crate) use metrics::{Scrape, WAL_SYNCS};
 pub(crate) use text::{counted, wrap};
 
 use crate::online::failure::{Failure, Result, exit};

@@ -3,11 +3,11 @@
 use super::cluster_probe::{ClusterProbe, Member, State};
 use super::headroom::Usage;
 use super::limits::COLUMNS;
-use super::metrics::WAL_SYNCS;
 use super::probe::Probe;
 use super::text::{clean, counted, seconds, wrap};
 use super::write_time::WriteTime;
 use crate::columns::shorten;
+use crate::online::metrics::WAL_SYNCS;
 use crate::table::size;
 use ringd_backup::server_errors::StatusError;
 use serde::Serialize;

@@ -2,11 +2,11 @@
 //!
 //! A login needs a quorum, and `/metrics` needs no login. So the metrics stand in for the calls that fail.
 
-use super::metrics::{ACTIVE_PEERS, Scrape};
 use super::text::clean;
 use crate::online::connect::{Connector, Credentials};
 use crate::online::failure::Failure;
 use crate::online::http::Origin;
+use crate::online::metrics::{ACTIVE_PEERS, Scrape};
 use crate::online::permissions::is_denied;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::tls_check;

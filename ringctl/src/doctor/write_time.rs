@@ -5,8 +5,8 @@
 
 use super::cluster_probe::{ClusterProbe, Member};
 use super::limits::STALLED_SECONDS;
-use super::metrics::{Scrape, WAL_SYNCS};
 use super::text::seconds;
+use crate::online::metrics::{Scrape, WAL_SYNCS};
 use ringd_log_core::write_time::WritePart;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -44,7 +44,7 @@ pub(crate) use convert::effective_quota;
 use crate::online::cli::help;
 use crate::online::cli::syntax::{CommandPath, ScannedArgs};
 use crate::online::failure::{Failure, exit};
-use crate::program::Program;
+use crate::online::program::Program;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use output::Format;

@@ -6,7 +6,7 @@ use super::input::location;
 use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
 use super::{BadFlags, backup, fences, page_file, restore_space};
-use crate::program::Program;
+use crate::online::program::Program;
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::assembly::RestoredRevision;

@@ -4,7 +4,7 @@ use super::backup::{check_hash, require_hash};
 use super::database::Database;
 use super::output::{self, Format, OutputField};
 use super::source::Source;
-use crate::program::Program;
+use crate::online::program::Program;
 use crc32c::crc32c_append;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

@@ -259,7 +259,7 @@ impl Credentials {
         if password.is_empty() {
             stderr_line!("Warning: the password of {} is empty", go::quote(user));
         }
-        crate::password::warn_of_blanks(&password, "the flag or variable for the login");
+        super::password::warn_of_blanks(&password, "the flag or variable for the login");
         Ok(Credentials::Password {
             user: user.to_string(),
             password,

@@ -55,8 +55,8 @@ pub(crate) fn ask_password(prompt: &str) -> Result<String> {
     write("\n")?;
     let failed = |cause: String| Failure::error(format!("failed during password entry: {cause}"));
     let line = line.map_err(|error| failed(go::os_error(&error)))?;
-    let password = crate::password::decode(line).map_err(|cause| failed(cause.into()))?;
-    Ok(crate::password::trimmed(&password).to_string())
+    let password = super::password::decode(line).map_err(|cause| failed(cause.into()))?;
+    Ok(super::password::trimmed(&password).to_string())
 }
 
 const FATAL_SIGNALS: [libc::c_int; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];

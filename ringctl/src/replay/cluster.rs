@@ -3,8 +3,8 @@
 use super::limits::CALL_TIMEOUT;
 use super::process::{POLL_INTERVAL, Process};
 use super::scratch::Scratch;
-use crate::doctor::Scrape;
 use crate::online::http::Origin;
+use crate::online::metrics::Scrape;
 use futures_util::future::try_join_all;
 use ringd_client::proto::{RangeRequest, StatusRequest};
 use ringd_client::{Client, ClientBuilder};

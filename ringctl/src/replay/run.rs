@@ -10,7 +10,7 @@ use super::scratch::Scratch;
 use super::script::{ScriptReader, Summary};
 use super::usage::Sampler;
 use super::writer::Writer;
-use crate::doctor::{Scrape, WAL_SYNCS};
+use crate::online::metrics::{Scrape, WAL_SYNCS};
 use crate::progress::Activity;
 use crate::source::Keyspace;
 use futures_util::future::{join_all, try_join_all};

@@ -2,10 +2,10 @@
 
 use super::directory::MemberDirectory;
 use super::spool::{Spool, UnnamedFile};
-use crate::doctor::Scrape;
 use crate::online::connect::Connector;
 use crate::online::go;
 use crate::online::http::Origin;
+use crate::online::metrics::Scrape;
 use crate::online::roles::MemberRaftRoles;
 use crate::progress::Progress;
 use ringd_client::proto::{StatusRequest, StatusResponse};

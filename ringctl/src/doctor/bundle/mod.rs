@@ -11,11 +11,11 @@ pub(crate) use page::{STYLE, document};
 pub(crate) use space::Space;
 
 use super::examination::Examination;
-use super::metrics::now;
 use super::overview::Overview;
 use super::report::Report;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::load::{LoadReport, SortOrder};
+use crate::online::metrics::now;
 use crate::{output_file, temporary};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};

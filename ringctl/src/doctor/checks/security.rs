@@ -2,8 +2,8 @@
 
 use super::outcome::Outcome;
 use crate::doctor::examination::Examination;
-use crate::doctor::metrics::now;
 use crate::doctor::report::{Condition, Severity};
+use crate::online::metrics::now;
 
 const EXPIRING: Condition = Condition {
     severity: Severity::Warning,

@@ -5,7 +5,7 @@
 
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use crate::program::Program;
+use crate::online::program::Program;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use ringd_client::Bytes;
 use ringd_config::input;

@@ -1,15 +1,15 @@
 //! One response of a member's `/metrics`.
 
-use super::text::clean;
 use crate::online::http::{Origin, Socket};
+use ringd_keys::printable;
 use std::collections::HashMap;
 use std::io;
 use std::time::SystemTime;
 
 pub(crate) const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
-pub(super) const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
-pub(super) const KNOWN_PEERS: &str = "etcd_network_known_peers";
-pub(super) const ACTIVE_PEERS: &str = "etcd_network_active_peers";
+pub(crate) const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
+pub(crate) const KNOWN_PEERS: &str = "etcd_network_known_peers";
+pub(crate) const ACTIVE_PEERS: &str = "etcd_network_active_peers";
 
 pub(crate) struct Scrape {
     pub text: String,
@@ -35,7 +35,7 @@ pub(crate) struct Histogram {
     buckets: Vec<(f64, f64)>,
 }
 
-pub(super) fn now() -> f64 {
+pub(crate) fn now() -> f64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
 }
 
@@ -48,7 +48,7 @@ impl Scrape {
         Ok(scrape)
     }
 
-    pub(super) async fn of_any_program(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
+    pub(crate) async fn of_any_program(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
         let sent = now();
         let response = origin.get_on(socket, "/metrics").await?;
         let received = now();
@@ -83,7 +83,7 @@ impl Scrape {
     }
 
     /// Each series of `name`, with the value of the series of `other` that has the same labels.
-    pub(super) fn pairs<'a>(&'a self, name: &str, other: &str) -> impl Iterator<Item = (&'a Series, f64)> + use<'a> {
+    pub(crate) fn pairs<'a>(&'a self, name: &str, other: &str) -> impl Iterator<Item = (&'a Series, f64)> + use<'a> {
         let others = self.series(other);
         self.series(name).iter().filter_map(move |series| {
             let other = others.iter().find(|other| other.labels == series.labels)?;
@@ -97,13 +97,13 @@ impl Scrape {
     }
 
     /// The values of a label in the series that are not 0.
-    pub(super) fn labels(&self, name: &str, label: &str) -> Vec<String> {
+    pub(crate) fn labels(&self, name: &str, label: &str) -> Vec<String> {
         let set = self.series(name).iter().filter(|series| series.value > 0.0);
         set.filter_map(|series| series.label(label)).collect()
     }
 
     /// As [`Self::labels`], for member IDs.
-    pub(super) fn ids(&self, name: &str, label: &str) -> Vec<u64> {
+    pub(crate) fn ids(&self, name: &str, label: &str) -> Vec<u64> {
         let labels = self.labels(name, label);
         labels
             .iter()
@@ -122,11 +122,11 @@ impl Scrape {
     }
 
     /// The seconds since the time that a series holds, by the member's clock.
-    pub(super) fn age(&self, name: &str) -> Option<f64> {
+    pub(crate) fn age(&self, name: &str) -> Option<f64> {
         Some((self.date.unwrap_or(self.received) - self.value(name)?).max(0.0))
     }
 
-    pub(super) fn uptime(&self) -> Option<f64> {
+    pub(crate) fn uptime(&self) -> Option<f64> {
         const START: &str = "process_start_time_seconds";
         // A member without /proc reports 0.
         self.age(START).filter(|_| self.value(START) != Some(0.0))
@@ -156,7 +156,7 @@ impl Series {
         let mut value = String::new();
         loop {
             match rest.next()? {
-                '"' => return Some(clean(value)),
+                '"' => return Some(printable(value.as_bytes())),
                 '\\' => value.extend(rest.next()),
                 letter => value.push(letter),
             }
