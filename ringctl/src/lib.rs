@@ -16,6 +16,7 @@ mod columns;
 mod commands;
 mod dispatch;
 mod doctor;
+mod html;
 mod kubernetes;
 mod offline;
 mod online;
@@ -25,6 +26,7 @@ mod replay;
 mod source;
 mod table;
 mod temporary;
+mod text;
 mod trial;
 mod ui;
 

@@ -23,8 +23,8 @@ const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
     (
         "ringctl/src",
         &[],
-        "stderr columns table temporary progress output_file kubernetes online offline source \
-         doctor ui trial replay commands dispatch main",
+        "stderr columns table text html temporary progress output_file kubernetes online offline \
+         source doctor ui trial replay commands dispatch main",
     ),
     (
         "ringctl/src",

@@ -3,9 +3,10 @@
 //! etcd applies no write while it hashes its store. Small pages, each followed by a pause, do not hold it up.
 
 use super::probe::{Fact, Probe, Unknown};
-use super::text::{clean, counted};
+use super::text::clean;
 use crate::online::failure::{Failure, FailureKind};
 use crate::source::{KeyState, KeyStream, Keyspace, SortedKeys};
+use crate::text::counted;
 use futures_util::future::join_all;
 use ringd_backup::KeySelection;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-/// The width of the text output.
-pub(super) const COLUMNS: usize = 80;
 /// What `status` allows itself, so that it ends within two seconds.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1600);
 /// The default timeouts of comparing the hashes, and of summing the space by prefix.

@@ -24,9 +24,8 @@ mod settings;
 mod text;
 mod write_time;
 
-pub(crate) use bundle::{Dashboard, STYLE, colour, document, escape, figure, stored_page};
+pub(crate) use bundle::{Dashboard, stored_page};
 pub(crate) use flags::ExaminationFlags;
-pub(crate) use text::{counted, wrap};
 
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::invocation::Invocation;

@@ -2,13 +2,13 @@
 
 use super::cluster_probe::{ClusterProbe, Member, State};
 use super::headroom::Usage;
-use super::limits::COLUMNS;
 use super::probe::Probe;
-use super::text::{clean, counted, seconds, wrap};
+use super::text::{clean, seconds};
 use super::write_time::WriteTime;
 use crate::columns::shorten;
 use crate::online::metrics::WAL_SYNCS;
 use crate::table::size;
+use crate::text::{COLUMNS, counted, wrap};
 use ringd_backup::server_errors::StatusError;
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;

@@ -2,11 +2,10 @@
 
 use super::cluster_probe::ClusterProbe;
 use super::cure;
-use super::limits::COLUMNS;
-use super::text::{counted, wrap};
 use crate::online::cli::GlobalFlags;
 use crate::online::shell;
 use crate::online::target::Target;
+use crate::text::{COLUMNS, counted, wrap};
 use serde::Serialize;
 
 pub(super) const HIDDEN_TITLE: &str = "Not visible on etcd or an older ringd";

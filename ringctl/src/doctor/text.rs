@@ -1,9 +1,7 @@
 //! Text for the reports. Whatever a member sends passes [`clean`] when it is received.
 
-use super::limits::COLUMNS;
 use crate::online::load::latency;
 use ringd_keys::printable;
-use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 pub(super) fn clean(text: impl ToString) -> String {
     printable(text.to_string().as_bytes())
@@ -15,31 +13,4 @@ pub(super) fn seconds(seconds: f64) -> String {
 
 pub(super) fn bytes(bytes: f64) -> String {
     crate::table::size(bytes as u64)
-}
-
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Wraps `text` behind `label`, with a hanging indent.
-pub(crate) fn wrap(label: &str, text: &str) -> String {
-    let line_break = format!("\n{}", " ".repeat(label.len()));
-    let mut wrapped = label.to_string();
-    let mut column = label.len();
-    for word in text.split_whitespace() {
-        if column > label.len() && column + 1 + word.width() > COLUMNS {
-            wrapped += &line_break;
-            column = label.len();
-        }
-        for letter in (column > label.len()).then_some(' ').into_iter().chain(word.chars()) {
-            let width = letter.width().unwrap_or(0);
-            if column + width > COLUMNS {
-                wrapped += &line_break;
-                column = label.len();
-            }
-            wrapped.push(letter);
-            column += width;
-        }
-    }
-    wrapped + "\n"
 }

@@ -3,7 +3,7 @@
 use super::limits::LATENCY_LIMIT;
 use super::report::{Report, percent, seconds};
 use super::run::Measurement;
-use crate::doctor::{colour, document, escape, figure};
+use crate::html::{colour, document, escape, figure};
 use crate::table::size;
 
 pub(super) const TITLE: &str = "Replay of captured writes";

@@ -9,9 +9,9 @@ use super::readers::Model;
 use super::run::{Outcome, Run};
 use super::script::Summary;
 use crate::columns;
-use crate::doctor::{counted, wrap};
 use crate::online::load::{latency, rate};
 use crate::table::size;
+use crate::text::{counted, wrap};
 use crate::trial::traffic::Traffic;
 use serde::Serialize;
 

@@ -10,7 +10,7 @@ use super::limits::CONNECTIONS_MAX;
 use super::overview::Overview;
 use super::query::Query;
 use super::{space, versions};
-use crate::doctor::STYLE;
+use crate::html::STYLE;
 use crate::online::failure::{Failure, FailureKind, Result, exit};
 use crate::source::{Keyspace, RevertCommand};
 use futures_util::stream::{self, LocalBoxStream, StreamExt};

@@ -1,9 +1,7 @@
 //! The page's charts, as HTML and SVG without scripts. They escape every text that they are given.
 
 use crate::doctor::limits::CHART_BARS_MAX;
-
-/// The number of member colours in the style sheet.
-const COLOURS: usize = 7;
+use crate::html::{colour, escape, figure};
 
 pub(crate) struct Bar {
     pub name: String,
@@ -18,28 +16,6 @@ pub(crate) struct Bar {
 pub(crate) struct Line {
     pub name: String,
     pub points: Vec<(f64, f64)>,
-}
-
-pub(crate) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
-        .replace('\'', "&#39;")
-}
-
-pub(crate) fn colour(member: usize) -> String {
-    format!("c{}", member % COLOURS)
-}
-
-pub(crate) fn figure(title: &str, note: &str, body: &str) -> String {
-    let body = if body.is_empty() {
-        "<p class='empty'>Nothing to draw</p>"
-    } else {
-        body
-    };
-    let [title, note] = [title, note].map(escape);
-    format!("<figure><figcaption><h3>{title}</h3><p>{note}</p></figcaption>{body}</figure>\n")
 }
 
 /// Draws the members' bars in their order, or else the longest bars.

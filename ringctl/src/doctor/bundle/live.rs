@@ -1,6 +1,6 @@
 //! The bundle's page in parts, for the overview of `ringctl ui`. The cluster is observed only while the page asks.
 
-use super::charts::{Bar, Line, bars, escape, lines};
+use super::charts::{Bar, Line, bars, lines};
 use super::page;
 use super::space::Space;
 use crate::doctor::checks;
@@ -12,12 +12,14 @@ use crate::doctor::limits::{PREFIX_DEPTH, SPACE_TIMEOUT, STATUS_TIMEOUT};
 use crate::doctor::overview::Overview;
 use crate::doctor::probe::{Access, Probe, by};
 use crate::doctor::report::Condition;
-use crate::doctor::text::{bytes, counted, seconds};
+use crate::doctor::text::{bytes, seconds};
+use crate::html::escape;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, FailureKind, Result, exit};
 use crate::online::load::LOAD;
 use crate::online::load::{LoadReport, rate};
 use crate::online::metrics::{Scrape, WAL_SYNCS, now};
+use crate::text::counted;
 use futures_util::future::join_all;
 use ringd_client::proto::WatchCreateRequest;
 use ringd_keys::{prefixes, printable};

@@ -5,9 +5,7 @@ mod live;
 mod page;
 mod space;
 
-pub(crate) use charts::{colour, escape, figure};
 pub(crate) use live::{Dashboard, stored_page};
-pub(crate) use page::{STYLE, document};
 pub(crate) use space::Space;
 
 use super::examination::Examination;

@@ -1,20 +1,21 @@
 //! The bundle's HTML page. It has no script and loads nothing, which its content security policy also enforces.
 
-use super::charts::{Bar, Line, bars, colour, escape, lines};
+use super::charts::{Bar, Line, bars, lines};
 use super::space::Space;
 use crate::doctor::cluster_probe::ClusterProbe;
 use crate::doctor::cure;
 use crate::doctor::examination::{Examination, Observation};
 use crate::doctor::overview::{MemberOverview, Overview};
 use crate::doctor::report::{HIDDEN_TITLE, Report};
-use crate::doctor::text::{bytes, counted, seconds};
+use crate::doctor::text::{bytes, seconds};
+use crate::html::{colour, document, escape};
 use crate::online::load::{LoadReport, SortOrder, rate};
 use crate::online::metrics::{Scrape, WAL_SYNCS, now};
+use crate::text::counted;
 use ringd_keys::printable;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(crate) const STYLE: &str = include_str!("page.css");
 pub(super) const CALLS: &str = "grpc_server_started_total";
 
 pub(super) fn render(
@@ -49,17 +50,6 @@ pub(super) fn render(
         }
     }
     document(&title, &page)
-}
-
-/// A whole page around the HTML of its body.
-pub(crate) fn document(title: &str, body: &str) -> String {
-    format!(
-        "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
-         <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <meta name='viewport' content='width=device-width, initial-scale=1'>\n\
-         <title>{}</title><style>{STYLE}</style></head><body>\n{body}</body></html>\n",
-        escape(title)
-    )
 }
 
 pub(super) fn time() -> String {

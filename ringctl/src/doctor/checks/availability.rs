@@ -5,7 +5,8 @@ use crate::doctor::cluster_probe::State;
 use crate::doctor::examination::Examination;
 use crate::doctor::probe::{Probe, Unknown};
 use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::{counted, seconds};
+use crate::doctor::text::seconds;
+use crate::text::counted;
 use ringd_keys::printable;
 use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
 

@@ -4,7 +4,8 @@ use super::outcome::Outcome;
 use super::security::judge_expiry;
 use crate::doctor::examination::Examination;
 use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::{clean, counted, seconds};
+use crate::doctor::text::{clean, seconds};
+use crate::text::counted;
 use ringd_proto::ringdpb::RefusedClient;
 use std::time::Duration;
 
