@@ -5,10 +5,10 @@ use super::disk::ReadOnlyDisk;
 use super::forecast;
 use super::member_settings::MemberSettings;
 use super::output::{self, Format};
+use super::sizing::effective_quota;
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::values;
-use ringd_conversion::limits::ETCD_QUOTA_BYTES_DEFAULT;
 use ringd_conversion::{
     ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
     SnapAndWalDirs,
@@ -209,14 +209,6 @@ fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
     summary.warnings.extend(warning);
     let action = format!("exported {data} for etcd {}", target.short());
     Ok(report(&action, "ringd", &summary))
-}
-
-/// A negative `--quota-backend-bytes` disables the quota.
-pub(crate) fn effective_quota(flag: i64) -> Option<u64> {
-    match u64::try_from(flag).ok()? {
-        0 => Some(ETCD_QUOTA_BYTES_DEFAULT),
-        quota => Some(quota),
-    }
 }
 
 /// etcd does not compress values, so data that fitted ringd's quota can exceed the same quota in etcd.

@@ -1,31 +1,12 @@
 //! The report of `import --dry-run`.
 
-use ringd_config::limits::MEMORY_BUDGET_MIN;
+use super::sizing::{advised_budget, warnings};
 use ringd_conversion::{ImportForecast, SpaceForExport};
 use ringd_log_core::budget::MemoryBudget;
 use serde_json::{Value, json};
 
-/// `docs/operating/sizing.md` recommends a memory budget of this many times the index.
-const BUDGET_PER_INDEX_BYTE: u64 = 3;
-
 fn mebibytes(bytes: u64) -> String {
     format!("{} MiB", bytes.div_ceil(1 << 20))
-}
-
-pub(crate) fn advised_budget(index_bytes: u64) -> u64 {
-    (BUDGET_PER_INDEX_BYTE * index_bytes).max(MEMORY_BUDGET_MIN)
-}
-
-pub(crate) fn warnings(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Vec<String> {
-    let mut warnings = forecast.warnings.clone();
-    if quota.is_some_and(|quota| forecast.store.page_file_bytes >= quota - quota / 10) {
-        warnings.push("the data is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE".to_string());
-    }
-    warnings.extend(budget.log_core.index_overflow(forecast.store.index_bytes as usize));
-    if let SpaceForExport::Lacks(_) = forecast.export {
-        warnings.push("there is too little disk space to switch back".to_string());
-    }
-    warnings
 }
 
 pub(super) fn json(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Value {

@@ -14,7 +14,7 @@ pub(crate) mod disk;
 mod dump_db;
 mod dump_logs;
 mod fences;
-pub(crate) mod forecast;
+mod forecast;
 mod hashkv;
 pub(crate) mod input;
 pub(crate) mod lineage;
@@ -32,14 +32,13 @@ mod restore_space;
 pub(crate) mod ringd_buckets;
 mod salvage;
 mod set_aside;
+pub(crate) mod sizing;
 pub(crate) mod snapshot_file;
 mod source;
 mod staging;
 mod status;
 mod to_snapshot;
 mod verify;
-
-pub(crate) use convert::effective_quota;
 
 use crate::online::cli::help;
 use crate::online::cli::syntax::{CommandPath, ScannedArgs};

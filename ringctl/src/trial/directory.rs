@@ -1,8 +1,8 @@
 //! The member's directories: whose they are, and what an import's dry run says about them.
 
 use super::segment::{self, Segment};
-use crate::offline::forecast;
 use crate::offline::member_settings::MemberSettings;
+use crate::offline::sizing;
 use crate::progress::Progress;
 use ringd_conversion::{DryRunOutcome, SnapAndWalDirs};
 use ringd_disk::buffer::ALIGNMENT;
@@ -105,7 +105,7 @@ impl MemberDirectory {
         match ringd_conversion::dry_run(&directories, compression, &mut progress) {
             Ok(DryRunOutcome::Imports(found)) => DryRun {
                 pause: Some(found.pause),
-                warnings: forecast::warnings(&found, &MemoryBudget::on_this_machine(settings.memory_budget, 0), quota),
+                warnings: sizing::warnings(&found, &MemoryBudget::on_this_machine(settings.memory_budget, 0), quota),
             },
             Ok(_) => warn("the import's dry run found no member to import; run `ringctl import --dry-run`".to_string()),
             Err(error) => warn(format!("the import's dry run failed: {error}")),

@@ -31,8 +31,9 @@ pub(crate) mod spool;
 pub(crate) mod store;
 pub(crate) mod traffic;
 
+use crate::offline::input;
 use crate::offline::member_settings::MemberSettings;
-use crate::offline::{effective_quota, input};
+use crate::offline::sizing::effective_quota;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};

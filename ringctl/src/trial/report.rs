@@ -6,7 +6,7 @@ use super::evaluation::{Evaluation, Replay, Verdict};
 use super::member::Usage;
 use super::refusals::Refusal;
 use super::requests::{Count, Kind};
-use crate::offline::forecast::advised_budget;
+use crate::offline::sizing::advised_budget;
 use crate::table::size;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
