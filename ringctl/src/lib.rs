@@ -16,6 +16,8 @@ mod columns;
 mod commands;
 mod dispatch;
 mod doctor;
+#[cfg(test)]
+mod doctor_advice;
 mod html;
 mod kubernetes;
 mod offline;

@@ -25,6 +25,7 @@ mod text;
 mod write_time;
 
 pub(crate) use bundle::{Dashboard, stored_page};
+pub(crate) use checks::names as check_names;
 pub(crate) use flags::ExaminationFlags;
 
 use crate::online::failure::{Failure, Result, exit};

@@ -2,8 +2,6 @@
 //!
 //! `coverage.txt` derives them from what can go wrong. A check that cannot see its subject leaves a gap, never a pass.
 
-#[cfg(test)]
-mod advice;
 mod availability;
 mod clients;
 mod copies;
@@ -57,7 +55,7 @@ const CHECKS: [(&str, Check); 31] = [
     ("flows", availability::flows),
 ];
 
-pub(super) fn names() -> Vec<&'static str> {
+pub(crate) fn names() -> Vec<&'static str> {
     CHECKS.iter().map(|(name, _)| *name).collect()
 }
 

@@ -13,7 +13,7 @@ fn texts(directory: &Path) -> Vec<String> {
     for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
             found.extend(texts(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("advice.rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             let source = fs::read_to_string(&path)
                 .unwrap()
                 .replace("\\\"", "")
@@ -69,7 +69,7 @@ fn unknown_names(root: &clap::Command, text: &str) -> Vec<String> {
         .filter_map(|rest| rest.split(['.', ' ']).next());
     unknown.extend(
         skipped
-            .filter(|check| !super::names().contains(check))
+            .filter(|check| !crate::doctor::check_names().contains(check))
             .map(String::from),
     );
     unknown
