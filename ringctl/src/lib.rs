@@ -9,26 +9,16 @@
 #![deny(clippy::print_stderr)]
 #![warn(unreachable_pub)]
 
-#[macro_use]
-mod stderr;
-
-mod columns;
 mod commands;
 mod dispatch;
 mod doctor;
 #[cfg(test)]
 mod doctor_advice;
-mod html;
 mod kubernetes;
 mod offline;
 mod online;
-mod output_file;
-mod progress;
 mod replay;
 mod source;
-mod table;
-mod temporary;
-mod text;
 mod trial;
 mod ui;
 

@@ -10,6 +10,7 @@ use crate::online::print::{Printer, RangePrinter};
 use crate::online::program::Program;
 use crate::online::terminal::StopSignals;
 use crate::online::{exec, log};
+use ringctl_output::stderr_line;
 use ringd_client::proto::{RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, LockGuard, Session};
 use std::ffi::{OsStr, OsString};

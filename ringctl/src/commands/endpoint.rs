@@ -7,7 +7,8 @@ use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer
 use crate::online::program::Program;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
+use ringctl_output::stderr_line;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };

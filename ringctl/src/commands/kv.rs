@@ -7,6 +7,7 @@ use crate::online::print::{Format, Printer, RangePrinter};
 use crate::online::program::Program;
 use crate::online::{go, terminal};
 use crate::source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags, Spool};
+use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{

@@ -4,6 +4,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};
 use crate::source::{Child, Detail, Keyspace, Prefix, Scan, SourceFlags};
+use ringctl_output::stderr_line;
 use ringd_client::Bytes;
 use ringd_keys::printable;
 use serde_json::json;

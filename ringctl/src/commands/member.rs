@@ -9,6 +9,7 @@ use crate::online::print::{Format, MemberList, MembershipChange, startup_setting
 use crate::online::program::Program;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
+use ringctl_output::stderr_line;
 use ringd_client::proto::{
     self, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, ResponseHeader,

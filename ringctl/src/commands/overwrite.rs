@@ -3,7 +3,8 @@
 
 use crate::offline::lineage::Lineage;
 use crate::online::failure::{Failure, Result};
-use crate::output_file;
+use ringctl_output::output_file;
+use ringctl_output::stderr_line;
 use std::path::Path;
 
 /// Moves `output` out of the way, if it is newer than `replacement`.

@@ -10,6 +10,7 @@ use crate::online::cli::variables::Variables;
 use crate::online::failure::{Failure, Result};
 use crate::source::{has_scheme, local_path};
 use clap::Subcommand;
+use ringctl_output::stderr_line;
 
 /// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.
 const OVERRIDABLE: &[&str] = &[

@@ -13,6 +13,7 @@ use crate::online::program::Program;
 use crate::online::{go, terminal};
 use clap::{CommandFactory, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use ringctl_output::stderr_line;
 use ringd_client::Bytes;
 use std::cell::OnceCell;
 use std::ffi::{OsStr, OsString};

@@ -9,6 +9,7 @@ use crate::online::invocation::Invocation;
 use crate::online::permissions::{ROOT_ADVICE, check_root, is_denied};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::terminal;
+use ringctl_output::stderr_line;
 use ringd_client::proto::{Member, StatusResponse};
 use ringd_client::{Client, Error, Reason};
 use ringd_config::{input, values};

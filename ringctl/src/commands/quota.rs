@@ -1,10 +1,11 @@
 //! The `quota` commands, and the table of use against quota that `usage` shows too.
 
-use crate::columns::align;
 use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::source::overlaps;
+use ringctl_output::columns::align;
+use ringctl_output::stderr_line;
 use ringd_client::{Bytes, Client, Error, Method};
 use ringd_config::input::{self, PrefixPattern};
 use ringd_keys::printable;

@@ -13,6 +13,7 @@ use crate::online::permissions::{ROOT_ADVICE, check_root, is_denied};
 use crate::online::print::startup_settings;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
+use ringctl_output::stderr_line;
 use ringd_client::proto::{Member, MemberAddResponse, StatusResponse};
 use ringd_client::{Client, Code, Error, Reason};
 use ringd_config::urls::strict_url;

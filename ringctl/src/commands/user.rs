@@ -7,6 +7,7 @@ use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::program::Program;
 use crate::online::terminal;
 use clap::ArgAction;
+use ringctl_output::stderr_line;
 use ringd_client::proto::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, UserAddOptions,

@@ -7,6 +7,7 @@ use crate::online::invocation::Invocation;
 use crate::online::print::{Format, Printer};
 use crate::online::program::Program;
 use crate::online::{exec, go, terminal};
+use ringctl_output::stderr_line;
 use ringd_client::proto::{WatchCreateRequest, WatchResponse};
 use ringd_client::{Bytes, Client, Error, Watcher};
 use std::os::unix::ffi::OsStringExt;

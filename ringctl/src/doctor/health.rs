@@ -3,7 +3,7 @@
 use super::cluster_probe::{ClusterProbe, State};
 use super::overview::Overview;
 use super::report::{Condition, Severity};
-use crate::text::counted;
+use ringctl_output::text::counted;
 
 /// What the sentence depends on. The findings of one situation say nothing about another.
 #[derive(Clone, Default, PartialEq, Hash)]

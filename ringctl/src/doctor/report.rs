@@ -5,7 +5,7 @@ use super::cure;
 use crate::online::cli::GlobalFlags;
 use crate::online::shell;
 use crate::online::target::Target;
-use crate::text::{COLUMNS, counted, wrap};
+use ringctl_output::text::{COLUMNS, counted, wrap};
 use serde::Serialize;
 
 pub(super) const HIDDEN_TITLE: &str = "Not visible on etcd or an older ringd";

@@ -12,5 +12,5 @@ pub(super) fn seconds(seconds: f64) -> String {
 }
 
 pub(super) fn bytes(bytes: f64) -> String {
-    crate::table::size(bytes as u64)
+    ringctl_output::table::size(bytes as u64)
 }

@@ -7,6 +7,7 @@ use super::sink::{Collection, Scalar, Sink, TreeBuilder, send_json, send_value};
 use super::wire::WireMessage;
 use super::{cbor, compression, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ringctl_output::stderr_line;
 use ringd_keys::printable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Verifies a backup's hash, and shows the progress.
 
 use super::input;
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_conversion::backup_hash::{self, BackupError};
 use std::error::Error;
 use std::path::Path;

@@ -6,8 +6,9 @@ use super::forecast;
 use super::member_settings::MemberSettings;
 use super::output::{self, Format};
 use super::sizing::effective_quota;
-use crate::progress::Progress;
 use clap::ArgAction;
+use ringctl_output::progress::Progress;
+use ringctl_output::stderr_line;
 use ringd_config::values;
 use ringd_conversion::{
     ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,

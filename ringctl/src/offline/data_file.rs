@@ -5,6 +5,7 @@ use super::database::{Database, DatabaseError, PairVisitor};
 use super::directory::{DirectoryError, LOCKED, check_layout};
 use super::{input, log};
 use bytes::Bytes;
+use ringctl_output::stderr_line;
 use ringd_backup::restore::KeyVersion;
 use ringd_log_core::boot::database::OLD_PAGE_FILE;
 use ringd_state_machine::mvcc::marker::is_marker;

@@ -2,7 +2,8 @@
 
 use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{defrag_etcd, disk, log, output};
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
+use ringctl_output::stderr_line;
 use ringd_log_core::boot::defragment::defragment;
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state_table::Operation;

@@ -1,7 +1,7 @@
 //! `defrag` of a directory that is still etcd's: replaces its database with a copy that has no free pages.
 
 use super::output;
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
 use ringd_disk::space;
 use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
 use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};

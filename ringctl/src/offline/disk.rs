@@ -1,7 +1,7 @@
 //! `Disk` implementations for the ringd library: one that reports progress, and one that never writes.
 
 use super::input;
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use ringd_reactor::Doorbell;

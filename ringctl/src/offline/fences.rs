@@ -2,6 +2,7 @@
 //! them would name a destination that may be gone.
 
 use super::database::Database;
+use ringctl_output::stderr_line;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::{Fence, StandbyState};
 use ringd_state_machine::state::standby::{ClusterIdPrefix, StandbyTracker};

@@ -5,8 +5,9 @@
 //! name, which is what errors should show. Only the places that open it ask for its [`location`].
 
 use super::packing::{Packing, UnpackError, Unpacker, read_start};
-use crate::progress::Activity;
-use crate::temporary::{self, TemporaryFileError};
+use ringctl_output::progress::Activity;
+use ringctl_output::stderr_line;
+use ringctl_output::temporary::{self, TemporaryFileError};
 use ringd_disk::file_system::FileSystem;
 use ringd_reactor::disk::OsFileSystem;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Reads a member's WAL, with the same checks as at startup, without modifying it.
 
 use super::disk::ReadOnlyDisk;
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_log_core::boot::AppliedState;
 use ringd_storage::remedy::WAL_REMEDY;
 use ringd_storage::wal::{self, Options, RecoveredWal, TOKENS};

@@ -47,6 +47,7 @@ use crate::online::program::Program;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use output::Format;
+use ringctl_output::stderr_line;
 use ringd_config::input::{ValueError, duration};
 use std::error::Error;
 use std::ffi::OsString;

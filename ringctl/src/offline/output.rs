@@ -1,9 +1,10 @@
 //! Prints one row of values in etcdutl's output formats.
 
-pub(crate) use crate::table::size;
+pub(crate) use ringctl_output::table::size;
 
 use crate::online::terminal::BUFFER_BYTES;
-use crate::table::Table;
+use ringctl_output::stderr_line;
+use ringctl_output::table::Table;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! Unpacks a snapshot with the library that recognizes its first bytes.
 
-use crate::table::size;
-use crate::temporary::{self, TemporaryFileError};
 use flate2::read::{DeflateDecoder, GzDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
+use ringctl_output::table::size;
+use ringctl_output::temporary::{self, TemporaryFileError};
 use ringd_disk::space::{self, NoSpace};
 use ringd_storage::bbolt::{announced_length, is_database};
 use ringd_storage::pages::is_page_file;

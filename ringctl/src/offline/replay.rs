@@ -7,6 +7,7 @@
 use super::disk::ReadOnlyDisk;
 use super::log;
 use super::pages::BlockingPageReader;
+use ringctl_output::stderr_line;
 use ringd_log_core::boot::{applied, read_state};
 use ringd_state_machine::state::{CheckpointChanges, replay};
 use ringd_storage::pages::PageStore;

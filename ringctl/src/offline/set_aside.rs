@@ -6,7 +6,7 @@
 use super::directory::{DataDirFlags, LockMode, check_layout, lock, names_in};
 use super::output;
 use super::staging::{LOST_AND_FOUND, SET_ASIDE};
-use crate::output_file::{rename, unused_name};
+use ringctl_output::output_file::{rename, unused_name};
 use ringd_config::cluster::has_log;
 use ringd_disk::file_system::FileSystem;
 use ringd_log_core::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};

@@ -3,6 +3,7 @@
 use super::backup::check_hash;
 use super::database::{Database, DatabaseError};
 use super::{fences, snapshot_file};
+use ringctl_output::stderr_line;
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

@@ -6,7 +6,7 @@ use super::database::Database;
 use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use super::{log, output};
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_log_core::boot::database::has_files_of_ringd;
 use ringd_log_core::boot::directory::open_tracker;
 use ringd_log_core::boot::{AppliedState, check_state};

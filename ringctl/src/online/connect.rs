@@ -4,6 +4,7 @@ use super::cli::GlobalFlags;
 use super::failure::{Failure, Result, exit};
 use super::http::Origin;
 use super::{go, log, readiness, terminal, tls_check};
+use ringctl_output::stderr_line;
 use ringd_client::{Client, ClientBuilder, Error};
 use ringd_reactor::lookup;
 use ringd_reactor::lookup::dns::Resolver;

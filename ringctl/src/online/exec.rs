@@ -2,6 +2,7 @@
 
 use super::failure::{Failure, Result};
 use super::go;
+use ringctl_output::stderr_line;
 use ringd_client::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::{CStr, OsStr, OsString};

@@ -1,6 +1,7 @@
 //! The failure of a command, with etcdctl's error text and exit code.
 
 use super::log;
+use ringctl_output::stderr_line;
 use ringd_client::texts::{CA_CERTIFICATE, CLIENT_CERTIFICATE, MAY_BE_WAITING};
 use ringd_client::{Code, Error, Reason};
 use std::process::ExitCode;

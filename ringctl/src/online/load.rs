@@ -2,7 +2,7 @@
 //! is escaped.
 
 use crate::online::failure::{Failure, Result};
-use crate::table::size;
+use ringctl_output::table::size;
 use ringd_client::Method;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::{LaggingWatch, LoadRequest, LoadResponse, LoadRow, MemberProgress};

@@ -1,6 +1,7 @@
 //! Log lines on standard error, in etcdctl's JSON form.
 
 use super::json::JsonObjectBuilder;
+use ringctl_output::stderr_line;
 use ringd_rpc::http::date::timestamp;
 use std::fmt::Debug;
 use std::time::SystemTime;

@@ -1,5 +1,7 @@
 //! Warns of passwords that are probably not what the operator meant. No warning shows any part of one.
 
+use ringctl_output::stderr_line;
+
 /// A line of standard input that has a password.
 pub(crate) fn decode(line: Vec<u8>) -> Result<String, &'static str> {
     // UTF-16 without a byte order mark can pass for UTF-8 with NULs, which nobody could type to log in.

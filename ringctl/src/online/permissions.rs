@@ -1,6 +1,7 @@
 //! Asks for a permission without using it, so that a command of several steps is not denied halfway.
 
 use super::failure::{Failure, Result};
+use ringctl_output::stderr_line;
 use ringd_backup::access::{self, Obstacle};
 use ringd_client::Client;
 

@@ -46,6 +46,7 @@ use limits::{REQUEST_BYTES_MIN, RUN_TIME_MIN, SPEED_ALWAYS_TRIED};
 use readers::Model;
 use report::{CaptureFacts, Report, Series};
 use report_files::ReportFiles;
+use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_log_core::budget::MemoryBudget;

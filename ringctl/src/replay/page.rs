@@ -3,8 +3,8 @@
 use super::limits::LATENCY_LIMIT;
 use super::report::{Report, percent, seconds};
 use super::run::Measurement;
-use crate::html::{colour, document, escape, figure};
-use crate::table::size;
+use ringctl_output::html::{colour, document, escape, figure};
+use ringctl_output::table::size;
 
 pub(super) const TITLE: &str = "Replay of captured writes";
 /// The area of a plot within its picture of 360 by 200.

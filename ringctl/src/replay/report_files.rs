@@ -2,7 +2,8 @@
 
 use super::page;
 use super::report::Report;
-use crate::output_file;
+use ringctl_output::output_file;
+use ringctl_output::stderr_line;
 use std::error::Error;
 use std::io::Write;
 use std::path::{Path, PathBuf, absolute};

@@ -5,6 +5,7 @@
 
 use crate::online::tls_flags::TlsFlags;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use ringctl_output::stderr_line;
 use std::error::Error;
 use std::fs::{self, File, Permissions};
 use std::io;

@@ -5,7 +5,6 @@
 use super::order::{Order, Span};
 use super::resources::Resources;
 use super::step::{LISTED_KEYS_MAX, Step, Write};
-use crate::progress::Progress;
 use crate::trial::capture::Capture;
 use crate::trial::log::{self, Position};
 use crate::trial::segment::Segment;
@@ -14,6 +13,7 @@ use crate::trial::spool::Spool;
 use crate::trial::store::Store;
 use prost::Message;
 use raft::eraftpb::EntryType;
+use ringctl_output::progress::Progress;
 use ringd_client::Bytes;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_log_core::budget::compression_within;

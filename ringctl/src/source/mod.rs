@@ -33,7 +33,7 @@ use crate::offline::data_file::{self, DataFile};
 use crate::offline::input::is_standard_input;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary, HistoryVisitor};
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};

@@ -7,6 +7,7 @@
 use super::keyspace::Keyspace;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
+use ringctl_output::stderr_line;
 use ringd_client::proto::RangeRequest;
 use ringd_client::{Bytes, Client, Reason};
 use ringd_config::input::PrefixPattern;

@@ -2,7 +2,7 @@
 
 use super::limits::SPOOL_MEMORY_BYTES_MAX;
 use crate::online::failure::{Failure, Result, exit};
-use crate::temporary::{self, TemporaryFileError};
+use ringctl_output::temporary::{self, TemporaryFileError};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -6,7 +6,7 @@ use super::arrivals::Arrivals;
 use super::segment::Segment;
 use super::spool::{Spool, UnnamedFile};
 use super::traffic::Traffic;
-use crate::temporary;
+use ringctl_output::temporary;
 use serde::{Deserialize, Serialize};
 use std::error::Error;
 use std::fs::{self, DirBuilder, File, Permissions};

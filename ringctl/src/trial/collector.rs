@@ -5,7 +5,7 @@
 
 use super::segment::{self, Segment};
 use super::spool::{Spool, UnnamedFile};
-use crate::temporary::path_of;
+use ringctl_output::temporary::path_of;
 use ringd_storage::wal::SegmentName;
 use std::error::Error;
 use std::fs::File;

@@ -3,7 +3,7 @@
 use super::segment::{self, Segment};
 use crate::offline::member_settings::MemberSettings;
 use crate::offline::sizing;
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_conversion::{DryRunOutcome, SnapAndWalDirs};
 use ringd_disk::buffer::ALIGNMENT;
 use ringd_disk::file_system::FileSystem;

@@ -7,7 +7,7 @@ use crate::online::go;
 use crate::online::http::Origin;
 use crate::online::metrics::Scrape;
 use crate::online::roles::MemberRaftRoles;
-use crate::progress::Progress;
+use ringctl_output::progress::Progress;
 use ringd_client::proto::{StatusRequest, StatusResponse};
 use ringd_client::{Client, Reason};
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};

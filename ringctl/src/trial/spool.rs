@@ -3,8 +3,8 @@
 //! They never have a name. So no other user can open them, and the kernel frees them however the process ends.
 
 use crate::offline::disk;
-use crate::table::size;
-use crate::temporary;
+use ringctl_output::table::size;
+use ringctl_output::temporary;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, OpenMode, Operation};
 use ringd_disk::space;
 use ringd_reactor::disk::ThreadPoolDisk;

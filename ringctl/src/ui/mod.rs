@@ -23,6 +23,7 @@ use crate::online::terminal::{self, StopSignals};
 use crate::source::{Detail, Keyspace, RevertCommand, Source, SourceFlags, revisions};
 use changes::Against;
 use overview::Overview;
+use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::RangeRequest;
 use server::Site;

@@ -4,7 +4,7 @@ use crate::doctor::{Dashboard, ExaminationFlags, stored_page};
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result};
 use crate::source::Keyspace;
-use crate::table::size;
+use ringctl_output::table::size;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::UsageRequest;
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;

@@ -3,9 +3,10 @@
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use crate::progress::Progress;
 use crate::source::{IdentityFlags, TargetFlags};
-use crate::table::{self, Table};
+use ringctl_output::progress::Progress;
+use ringctl_output::stderr_line;
+use ringctl_output::table::{self, Table};
 use ringd_backup::catalog::{self, BackupTimeline, Gap};
 use ringd_backup::{BackupTarget, Lack, Moment};
 use serde_json::json;

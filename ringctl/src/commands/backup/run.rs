@@ -64,7 +64,10 @@ impl BackupRunArgs {
             replaced_clusters: cluster_ids(&self.replaces_cluster)?,
             replaced_timeline: self.replaces_timeline.clone(),
             recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
-            spool_directory: self.spool_dir.clone().unwrap_or_else(crate::temporary::directory),
+            spool_directory: self
+                .spool_dir
+                .clone()
+                .unwrap_or_else(ringctl_output::temporary::directory),
             metrics_address: self.listen_metrics,
         };
         // Blocks are compressed on changing threads, each of which would keep its buffers.

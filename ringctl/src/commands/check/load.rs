@@ -2,8 +2,8 @@
 
 use crate::online::failure::describe;
 use crate::online::terminal::StopSignals;
-use crate::progress::Progress;
 use futures_util::future::join_all;
+use ringctl_output::progress::Progress;
 use ringd_client::proto::PutRequest;
 use ringd_client::{Bytes, Client};
 use std::cell::{Cell, RefCell};

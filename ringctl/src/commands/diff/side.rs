@@ -9,6 +9,7 @@ use crate::online::invocation::Invocation;
 use crate::source::limits::RESPONSE_BYTES_MAX;
 use crate::source::{Detail, Keyspace, Source, local_path};
 use crate::source::{IdentityFlags, TargetFlags};
+use ringctl_output::stderr_line;
 use ringd_backup::restore::{RestorePoint, SourceBackup};
 use ringd_backup::{BackupTarget, BucketOptions, KeySelection};
 use ringd_client::Client;

@@ -8,7 +8,7 @@ use crate::kubernetes::object::Metadata;
 use crate::kubernetes::recovery::Omission;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter};
 use ringd_config::input::prefix_list;

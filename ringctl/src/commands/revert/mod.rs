@@ -21,6 +21,7 @@ use crate::source::{RevertCommand, Source, SourceFlags};
 use namespace::NamespaceRevert;
 use past::Past;
 use report::Reporter;
+use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::LeasePolicy;
 use ringd_client::Client;

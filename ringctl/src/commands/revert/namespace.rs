@@ -11,7 +11,7 @@ use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryP
 use crate::kubernetes::stages::{ObjectChange, Stage};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{
     CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter, SkipReason,

@@ -4,6 +4,7 @@ use crate::kubernetes::stored::{self, Documents};
 use crate::online::failure::{Failure, Result};
 use crate::online::target::Target;
 use crate::online::{go, terminal};
+use ringctl_output::stderr_line;
 use ringd_backup::revert::{KeyChange, RevertOutcome, SkipReason};
 use ringd_client::Bytes;
 

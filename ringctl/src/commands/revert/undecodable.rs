@@ -6,7 +6,7 @@ use crate::kubernetes::keys::{DEFINITIONS, Registry};
 use crate::kubernetes::object::Metadata;
 use crate::kubernetes::stored::StoredValue;
 use crate::online::failure::Result;
-use crate::progress::Activity;
+use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{self, Listing};
 use ringd_client::Bytes;

@@ -75,7 +75,10 @@ impl DestinationFlags {
         Clusters {
             source: source.with_allow_stale(true),
             destination: destination.with_allow_stale(true),
-            spool_directory: self.spool_dir.clone().unwrap_or_else(crate::temporary::directory),
+            spool_directory: self
+                .spool_dir
+                .clone()
+                .unwrap_or_else(ringctl_output::temporary::directory),
         }
     }
 }

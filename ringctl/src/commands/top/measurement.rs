@@ -2,12 +2,12 @@
 
 use super::sample::{Accuracy, Sample};
 use super::writes::WriteReport;
-use crate::columns::align;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::load::{LOAD, LoadReport, SortOrder, TextTable};
 use crate::online::readiness;
 use futures_util::future::join_all;
+use ringctl_output::columns::align;
 use ringd_client::proto::StatusRequest;
 use ringd_client::{Client, Code, Error};
 use ringd_keys::printable;

@@ -1,7 +1,6 @@
 //! The full-screen, continuously updated display of `top`.
 
 use super::measurement::{Measurement, MonitoredMembers};
-use crate::columns::align;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::load::{SortOrder, TextTable};
 use crate::online::terminal::StopSignals;
@@ -10,6 +9,7 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::{DefaultTerminal, Frame};
+use ringctl_output::columns::align;
 use ringd_keys::PREFIX_DEPTH_MAX;
 use ringd_proto::ringdpb::LoadRequest;
 use std::ops::ControlFlow;

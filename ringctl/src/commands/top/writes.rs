@@ -1,10 +1,10 @@
 //! Sums a sample of writes by key, field manager and prefix. No part of a value is kept, except its writer's names.
 
 use super::sample::{Accuracy, Sample};
-use crate::columns::shorten;
 use crate::kubernetes::writer::Writer;
 use crate::online::load::{SortOrder, TextTable, rate, table};
-use crate::table::size;
+use ringctl_output::columns::shorten;
+use ringctl_output::table::size;
 use ringd_client::proto::{Event, KeyValue, event::EventType};
 use ringd_keys::{prefixes, printable, truncated};
 use serde_json::{Value, json};

@@ -3,13 +3,14 @@
 mod history;
 
 use super::quota::{self, Selection};
-use crate::columns::align;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use crate::progress::Activity;
 use crate::source::{Detail, Keyspace, Prefix, Scan, SourceFlags, USAGE, current_member};
-use crate::table::size;
+use ringctl_output::columns::align;
+use ringctl_output::progress::Activity;
+use ringctl_output::stderr_line;
+use ringctl_output::table::size;
 use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code};
 use ringd_config::input::PrefixPattern;

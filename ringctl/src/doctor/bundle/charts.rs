@@ -1,7 +1,7 @@
 //! The page's charts, as HTML and SVG without scripts. They escape every text that they are given.
 
 use crate::doctor::limits::CHART_BARS_MAX;
-use crate::html::{colour, escape, figure};
+use ringctl_output::html::{colour, escape, figure};
 
 pub(crate) struct Bar {
     pub name: String,

@@ -6,7 +6,7 @@ use crate::doctor::examination::Examination;
 use crate::doctor::probe::{Probe, Unknown};
 use crate::doctor::report::{Condition, Severity};
 use crate::doctor::text::seconds;
-use crate::text::counted;
+use ringctl_output::text::counted;
 use ringd_keys::printable;
 use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
 

@@ -5,7 +5,7 @@ use super::security::judge_expiry;
 use crate::doctor::examination::Examination;
 use crate::doctor::report::{Condition, Severity};
 use crate::doctor::text::{clean, seconds};
-use crate::text::counted;
+use ringctl_output::text::counted;
 use ringd_proto::ringdpb::RefusedClient;
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::doctor::limits::{HISTORY_QUOTA_SHARE, LIMIT_SHARE};
 use crate::doctor::probe::{Fact, Probe, Unknown};
 use crate::doctor::report::{Condition, Severity};
 use crate::doctor::text::bytes;
-use crate::text::counted;
+use ringctl_output::text::counted;
 use ringd_backup::server_errors::StatusError;
 
 /// The parts of the database's quota, and of another limit, whose use is a finding.

@@ -4,6 +4,7 @@ use super::checkpoint::Rows;
 use super::report::{Loss, LossKind};
 use crate::offline::ringd_buckets::use_full_names;
 use prost::Message;
+use ringctl_output::stderr_line;
 use ringd_proto::authpb::User;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::auth::ROOT;

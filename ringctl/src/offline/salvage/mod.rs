@@ -27,6 +27,7 @@ use super::{fences, input, snapshot_file};
 use backup::Backup;
 use file::PageFile;
 use log::Log;
+use ringctl_output::stderr_line;
 use ringd_log_core::boot::directory::{CORRUPT_FILE, stored_states};
 use ringd_state_machine::state_table::{MemberState, Operation};
 use ringd_storage::bbolt::is_database;

@@ -6,6 +6,7 @@ use super::variables::{Variables, variable_name};
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::log;
 use clap::Arg;
+use ringctl_output::stderr_line;
 
 /// Variables that set no flag. `ETCDCTL_API` selected the API version up to etcdctl 3.5.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];

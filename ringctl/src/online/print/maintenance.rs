@@ -4,8 +4,9 @@ use super::Output;
 use super::text::TextOutputBuffer;
 use crate::online::go;
 use crate::online::json::{Json, JsonObjectBuilder};
-use crate::table::{Table, size};
 use prost::Message;
+use ringctl_output::stderr_line;
+use ringctl_output::table::{Table, size};
 use ringd_client::proto::{AlarmMember, AlarmResponse, DowngradeResponse, HashKvResponse, StatusResponse};
 
 pub(crate) struct EndpointHealth {

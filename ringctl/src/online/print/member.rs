@@ -5,8 +5,8 @@ use super::text::TextOutputBuffer;
 use crate::online::go;
 use crate::online::json::{JsonArray, JsonObjectBuilder};
 use crate::online::roles::MemberRaftRoles;
-use crate::table::Table;
 use prost::Message;
+use ringctl_output::table::Table;
 use ringd_client::proto::{Member, MemberAddResponse, MemberListResponse, ResponseHeader};
 
 /// The result of `member list`. Without ringd's member roles, the output equals etcdctl's.

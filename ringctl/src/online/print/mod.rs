@@ -20,8 +20,8 @@ use super::failure::{Failure, Result};
 use super::json::JsonObjectBuilder;
 use super::terminal;
 use crate::kubernetes::stored::{self, Documents};
-use crate::table::Table;
 use prost::Message;
+use ringctl_output::table::Table;
 use ringd_client::proto::{LeaseRevokeResponse, ResponseHeader};
 use text::TextOutputBuffer;
 

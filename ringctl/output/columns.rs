@@ -8,7 +8,7 @@ const NAME_WIDTH_MIN: usize = 20;
 
 /// Aligns rows: the first column to the left, the others to the right. With a `width`, the first column is padded or
 /// shortened so that every line has that width.
-pub(crate) fn align(rows: &[Vec<String>], width: Option<usize>) -> Vec<String> {
+pub fn align(rows: &[Vec<String>], width: Option<usize>) -> Vec<String> {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widest = |column| {
         rows.iter()
@@ -33,7 +33,7 @@ pub(crate) fn align(rows: &[Vec<String>], width: Option<usize>) -> Vec<String> {
 }
 
 /// Replaces the middle of a text that is too wide, because the ends of a key say the most.
-pub(crate) fn shorten(text: &str, width: usize) -> String {
+pub fn shorten(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_string();
     }

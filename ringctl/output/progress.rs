@@ -14,7 +14,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 const BAR: &str = "{msg} {wide_bar} {percent:>3} %, {eta} left";
 
 /// A progress bar on standard error, if that is a terminal. It is cleared on drop.
-pub(crate) struct Progress {
+pub struct Progress {
     bar: ProgressBar,
     begun: Instant,
     is_shown: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Creates a progress bar for an operation on `bytes` bytes.
-    pub(crate) fn of(label: &'static str, bytes: u64) -> Progress {
+    pub fn of(label: &'static str, bytes: u64) -> Progress {
         let style = ProgressStyle::with_template(BAR);
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
         Progress {
@@ -34,7 +34,7 @@ impl Progress {
 
     /// Creates a progress bar for reading a file, or all files of a directory. Errors are ignored here; the read itself
     /// reports them.
-    pub(crate) fn reading(label: &'static str, path: &Path) -> Progress {
+    pub fn reading(label: &'static str, path: &Path) -> Progress {
         let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
         let bytes = match fs::read_dir(path) {
             Ok(entries) => entries.flatten().map(|entry| length(&entry.path())).sum(),
@@ -44,20 +44,20 @@ impl Progress {
     }
 
     /// Expects the bytes to be processed `passes` times.
-    pub(crate) fn repeated(self, passes: u64) -> Progress {
+    pub fn repeated(self, passes: u64) -> Progress {
         self.bar.set_length(self.bar.length().unwrap_or(0) * passes);
         self
     }
 
     /// Shows no progress bar, for operations that print to the same terminal.
-    pub(crate) fn none() -> Progress {
+    pub fn none() -> Progress {
         let mut none = Progress::of("", 0);
         none.is_shown = true;
         none
     }
 
     /// Sets the total number of bytes processed.
-    pub(crate) fn set_position(&mut self, bytes: u64) {
+    pub fn set_position(&mut self, bytes: u64) {
         if !self.is_shown && self.begun.elapsed() >= SHOW_AFTER {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
             self.is_shown = true;
@@ -66,7 +66,7 @@ impl Progress {
     }
 
     /// Adds to the number of bytes processed.
-    pub(crate) fn advance(&mut self, bytes: u64) {
+    pub fn advance(&mut self, bytes: u64) {
         self.set_position(self.bar.position() + bytes);
     }
 }
@@ -79,7 +79,7 @@ impl Drop for Progress {
 
 /// Like [`Progress`], for an operation that can wait long between its reports. A thread draws it meanwhile, so nothing
 /// else may be printed until it is dropped, except through [`Activity::suspend`].
-pub(crate) struct Activity {
+pub struct Activity {
     bar: ProgressBar,
     /// Dropping the sender stops the thread.
     drawer: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
@@ -87,22 +87,22 @@ pub(crate) struct Activity {
 
 impl Activity {
     /// Shows only the elapsed time.
-    pub(crate) fn timed(label: &str) -> Activity {
+    pub fn timed(label: &str) -> Activity {
         Activity::start(label, "{msg} {spinner} {elapsed}")
     }
 
     /// Shows the number that [`Self::count_key`] has reached.
-    pub(crate) fn keys(label: &str) -> Activity {
+    pub fn keys(label: &str) -> Activity {
         Activity::start(label, "{msg} {spinner} {pos} keys, {elapsed}")
     }
 
     /// Shows the bytes of the last [`Self::report`], whose total is not known.
-    pub(crate) fn bytes(label: &str) -> Activity {
+    pub fn bytes(label: &str) -> Activity {
         Activity::start(label, "{msg} {spinner} {decimal_bytes}, {elapsed}")
     }
 
     /// Shows the last [`Self::report`] as a bar.
-    pub(crate) fn fraction(label: &str) -> Activity {
+    pub fn fraction(label: &str) -> Activity {
         Activity::start(label, BAR)
     }
 
@@ -126,16 +126,16 @@ impl Activity {
         Activity { bar, drawer }
     }
 
-    pub(crate) fn count_key(&self) {
+    pub fn count_key(&self) {
         self.bar.inc(1);
     }
 
     /// Hides the bar while `print` runs.
-    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+    pub fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 
-    pub(crate) fn report(&self, done: u64, total: u64) {
+    pub fn report(&self, done: u64, total: u64) {
         self.bar.set_length(total);
         self.bar.set_position(done);
     }

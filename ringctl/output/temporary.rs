@@ -15,10 +15,10 @@ const SYNC_BYTES: u64 = 16 << 20;
 /// A temporary file can't be created, written or read.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to use a temporary file in {}: {}; TMPDIR names another directory", directory().display(), .0)]
-pub(crate) struct TemporaryFileError(#[from] pub io::Error);
+pub struct TemporaryFileError(#[from] pub io::Error);
 
 /// `TMPDIR`, or else the default directories, the better one first.
-pub(crate) fn directories() -> Vec<PathBuf> {
+pub fn directories() -> Vec<PathBuf> {
     match std::env::var_os("TMPDIR").filter(|chosen| !chosen.is_empty()) {
         Some(chosen) => vec![chosen.into()],
         None => DEFAULT_DIRECTORIES.map(PathBuf::from).to_vec(),
@@ -26,17 +26,17 @@ pub(crate) fn directories() -> Vec<PathBuf> {
 }
 
 /// The first of the [`directories`] that can be written to, or else the first.
-pub(crate) fn directory() -> PathBuf {
+pub fn directory() -> PathBuf {
     let mut directories = directories();
     let writable = directories.iter().position(|directory| file_in(directory).is_ok());
     directories.swap_remove(writable.unwrap_or(0))
 }
 
-pub(crate) fn file() -> Result<File, TemporaryFileError> {
+pub fn file() -> Result<File, TemporaryFileError> {
     Ok(file_in(&directory())?)
 }
 
-pub(crate) fn file_in(directory: &Path) -> io::Result<File> {
+pub fn file_in(directory: &Path) -> io::Result<File> {
     let file = tempfile::tempfile_in(directory)?;
     // A file system without modes refuses this, and the missing name protects the file there too.
     let _ = file.set_permissions(Permissions::from_mode(0o600));
@@ -44,12 +44,12 @@ pub(crate) fn file_in(directory: &Path) -> io::Result<File> {
 }
 
 /// A path that opens the same file for as long as `file` is open, even if it has no name.
-pub(crate) fn path_of(file: &File) -> PathBuf {
+pub fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Appends to a file of `length` bytes, which may share its disk with a member.
-pub(crate) fn append(file: &mut File, length: u64, bytes: &[u8]) -> io::Result<()> {
+pub fn append(file: &mut File, length: u64, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     if (length + bytes.len() as u64) / SYNC_BYTES > length / SYNC_BYTES {
         file.sync_data()?;

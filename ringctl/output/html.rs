@@ -1,11 +1,11 @@
 //! What the pages of `doctor`, `ui` and `replay` share: the style sheet, the document and its figures.
 
-pub(crate) const STYLE: &str = include_str!("page.css");
+pub const STYLE: &str = include_str!("page.css");
 /// The number of member colours in the style sheet.
 const COLOURS: usize = 7;
 
 /// A whole page around the HTML of its body.
-pub(crate) fn document(title: &str, body: &str) -> String {
+pub fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
          <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
@@ -15,7 +15,7 @@ pub(crate) fn document(title: &str, body: &str) -> String {
     )
 }
 
-pub(crate) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
@@ -23,11 +23,11 @@ pub(crate) fn escape(text: &str) -> String {
         .replace('\'', "&#39;")
 }
 
-pub(crate) fn colour(member: usize) -> String {
+pub fn colour(member: usize) -> String {
     format!("c{}", member % COLOURS)
 }
 
-pub(crate) fn figure(title: &str, note: &str, body: &str) -> String {
+pub fn figure(title: &str, note: &str, body: &str) -> String {
     let body = if body.is_empty() {
         "<p class='empty'>Nothing to draw</p>"
     } else {

@@ -1,6 +1,7 @@
 //! Protects the file that a command is told to write to. A command replaces only what it has written itself, so that
 //! scripts can reuse a name. Any other file is kept under a new name, or refused.
 
+use crate::stderr_line;
 use ringd_backup::restore::is_restored_file;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -17,7 +18,7 @@ const HASH_BYTES: u64 = 32;
 
 /// The first bytes and the length of the regular file that `path` leads to; `None` if there is none, or it is empty.
 /// An unreadable file has no first bytes, and so passes for nobody's output.
-pub(crate) fn existing(path: &Path) -> Option<(Vec<u8>, u64)> {
+pub fn existing(path: &Path) -> Option<(Vec<u8>, u64)> {
     let metadata = fs::metadata(path)
         .ok()
         .filter(|found| found.is_file() && found.len() > 0)?;
@@ -27,7 +28,7 @@ pub(crate) fn existing(path: &Path) -> Option<(Vec<u8>, u64)> {
 }
 
 /// Whether a file is from `snapshot save`. etcd's own database has no hash.
-pub(crate) fn is_saved_snapshot(start: &[u8], length: u64) -> bool {
+pub fn is_saved_snapshot(start: &[u8], length: u64) -> bool {
     let is_bbolt = start
         .get(BBOLT_MAGIC_OFFSET..)
         .is_some_and(|rest| rest.starts_with(&BBOLT_MAGIC));
@@ -36,7 +37,7 @@ pub(crate) fn is_saved_snapshot(start: &[u8], length: u64) -> bool {
 
 /// Whether renaming a file to `path` would lose one that `is_own` does not recognize by its start and length. Fails if
 /// it would replace a device or one of a member's files.
-pub(crate) fn must_keep(path: &Path, is_own: impl Fn(&[u8], u64) -> bool) -> Result<bool, String> {
+pub fn must_keep(path: &Path, is_own: impl Fn(&[u8], u64) -> bool) -> Result<bool, String> {
     let Some(found) = path.symlink_metadata().ok().filter(|found| !found.is_dir()) else {
         return Ok(false);
     };
@@ -62,7 +63,7 @@ pub(crate) fn must_keep(path: &Path, is_own: impl Fn(&[u8], u64) -> bool) -> Res
 }
 
 /// The first of `PATH.LABEL-1`, `PATH.LABEL-2` and so on that does not exist.
-pub(crate) fn unused_name(path: &Path, label: &str) -> PathBuf {
+pub fn unused_name(path: &Path, label: &str) -> PathBuf {
     let mut names = (1..u64::MAX).map(|number| {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".{label}-{number}"));
@@ -72,7 +73,7 @@ pub(crate) fn unused_name(path: &Path, label: &str) -> PathBuf {
 }
 
 /// Moves the file at `path` out of the way of `command`, and says so.
-pub(crate) fn keep(path: &Path, command: &str) -> Result<(), String> {
+pub fn keep(path: &Path, command: &str) -> Result<(), String> {
     let kept = unused_name(path, "kept");
     let (from, to) = (path.display(), kept.display());
     fs::rename(path, &kept).map_err(|error| format!("failed to rename the existing {from} to {to}: {error}"))?;
@@ -82,7 +83,7 @@ pub(crate) fn keep(path: &Path, command: &str) -> Result<(), String> {
 
 /// Creates a file that only this user can read, in place of any file or link at `path`. An old file is never reused,
 /// because it would keep its mode, its owner, its other names, and whoever has it open.
-pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+pub fn create_private(path: &Path) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::options().write(true).create_new(true).mode(0o600).open(path),
@@ -90,7 +91,7 @@ pub(crate) fn create_private(path: &Path) -> io::Result<File> {
 }
 
 /// Renames a file or directory durably.
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     for path in [to, from] {
         File::open(absolute(path)?.with_file_name(""))?.sync_all()?;

@@ -3,14 +3,14 @@
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The width of the text output.
-pub(crate) const COLUMNS: usize = 80;
+pub const COLUMNS: usize = 80;
 
-pub(crate) fn counted(count: usize, noun: &str) -> String {
+pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Wraps `text` behind `label`, with a hanging indent.
-pub(crate) fn wrap(label: &str, text: &str) -> String {
+pub fn wrap(label: &str, text: &str) -> String {
     let line_break = format!("\n{}", " ".repeat(label.len()));
     let mut wrapped = label.to_string();
     let mut column = label.len();

@@ -2,14 +2,14 @@
 
 use unicode_width::UnicodeWidthStr;
 
-pub(crate) struct Table {
+pub struct Table {
     pub headings: Vec<&'static str>,
     pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Draws the table, with centred headings and right-aligned cells.
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let mut widths: Vec<usize> = self.headings.iter().map(|heading| heading.len()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
@@ -42,7 +42,7 @@ impl Table {
 }
 
 /// Formats a size in powers of 1000, with one decimal below 10.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
