@@ -14,7 +14,6 @@ mod dispatch;
 mod doctor;
 #[cfg(test)]
 mod doctor_advice;
-mod kubernetes;
 mod offline;
 mod online;
 mod replay;

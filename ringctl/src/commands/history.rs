@@ -1,8 +1,5 @@
 //! `history`: the revisions of a key or a prefix, from any source.
 
-use crate::kubernetes::diff::{ManagedFields, diff};
-use crate::kubernetes::object::{Metadata, last_recorded_time};
-use crate::kubernetes::stored::{self, Documents};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::Format;
@@ -10,6 +7,9 @@ use crate::online::{go, terminal};
 use crate::source::{Source, SourceFlags, Spool};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::SecondsFormat;
+use ringctl_kubernetes::diff::{ManagedFields, diff};
+use ringctl_kubernetes::object::{Metadata, last_recorded_time};
+use ringctl_kubernetes::stored::{self, Documents};
 use ringctl_output::stderr_line;
 use ringctl_output::table::size;
 use ringd_backup::KeySelection;

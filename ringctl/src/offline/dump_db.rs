@@ -3,8 +3,8 @@
 use super::data_file::database_in;
 use super::database::Database;
 use super::output::{self, Format};
-use crate::kubernetes::stored::Documents;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ringctl_kubernetes::stored::Documents;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::{Row, names};

@@ -1,7 +1,7 @@
 //! The prefixes that get a watch: Kubernetes' resources, and the nearest equivalent for other keys.
 
 use super::limits::RESOURCES_MAX;
-use crate::kubernetes::keys::Registry;
+use ringctl_kubernetes::keys::Registry;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

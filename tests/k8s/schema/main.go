@@ -1,9 +1,9 @@
 // Command schema prints the description of Kubernetes' built-in types with which ringctl decodes stored objects:
 //
-//	tests/k8s/go.sh run ./schema >ringctl/src/kubernetes/schema.txt
+//	tests/k8s/go.sh run ./schema >ringctl/kubernetes/schema.txt
 //
 // It reads the Go types, because the .proto files do not say which fields JSON inlines or omits.
-// ringctl/src/kubernetes/schema.rs describes the format.
+// ringctl/kubernetes/schema.rs describes the format.
 package main
 
 import (

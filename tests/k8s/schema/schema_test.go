@@ -53,7 +53,7 @@ var (
 )
 
 func TestCommittedSchemaIsCurrent(t *testing.T) {
-	committed, err := os.ReadFile("../../../ringctl/src/kubernetes/schema.txt")
+	committed, err := os.ReadFile("../../../ringctl/kubernetes/schema.txt")
 	require.NoError(t, err)
 	require.True(t, string(committed) == generate(), "schema.txt is stale; see the top of main.go")
 }

@@ -12,8 +12,6 @@ mod side;
 
 pub(crate) use operand::{Operand, Place};
 
-use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
-use crate::kubernetes::recovery::Namespace;
 use crate::offline::input;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
@@ -21,6 +19,8 @@ use crate::online::{go, terminal};
 use crate::source::{Detail, IdentityFlags, KeyState, KeyStream, Merge, SortedKeys, TargetFlags};
 use flags::{FlagsOfA, FlagsOfB};
 use report::{Counts, Report};
+use ringctl_kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
+use ringctl_kubernetes::recovery::Namespace;
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringd_backup::KeySelection;

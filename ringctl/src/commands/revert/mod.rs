@@ -11,8 +11,6 @@ mod past;
 mod report;
 mod undecodable;
 
-use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
-use crate::kubernetes::recovery::Namespace;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::online::invocation::Invocation;
@@ -21,6 +19,8 @@ use crate::source::{RevertCommand, Source, SourceFlags};
 use namespace::NamespaceRevert;
 use past::Past;
 use report::Reporter;
+use ringctl_kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
+use ringctl_kubernetes::recovery::Namespace;
 use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::LeasePolicy;

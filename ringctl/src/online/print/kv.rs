@@ -2,9 +2,9 @@
 
 use super::Output;
 use super::text::TextOutputBuffer;
-use crate::kubernetes::stored::Documents;
 use crate::online::json::{Json, JsonObjectBuilder};
 use prost::Message;
+use ringctl_kubernetes::stored::Documents;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::response_op::Response;
 use ringd_client::proto::{DeleteRangeResponse, Event, KeyValue, PutResponse, TxnResponse, WatchResponse};

@@ -3,11 +3,11 @@
 use super::kv::push_document;
 use super::text::TextOutputBuffer;
 use super::{Format, Output, Printer};
-use crate::kubernetes::stored::{self, Documents};
 use crate::online::failure::Result;
 use crate::online::json::{Json, JsonObjectBuilder};
 use crate::online::terminal;
 use prost::Message;
+use ringctl_kubernetes::stored::{self, Documents};
 use ringd_client::proto::{KeyValue, RangeResponse};
 
 /// The number of `RangeResponse.kvs`.

@@ -5,34 +5,34 @@
 //! `services/specs` and `services/endpoints`. No name contains a slash. An aggregated apiserver that shares the store
 //! has by convention the prefix `/registry/GROUP`, which makes its resources `GROUP/GROUP/PLURAL`.
 
-pub(crate) const DEFAULT_ETCD_PREFIX: &str = "/registry";
-pub(crate) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+pub const DEFAULT_ETCD_PREFIX: &str = "/registry";
+pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub(super) const SERVICES: &str = "services/specs";
 
 /// The apiserver's `--etcd-prefix`, with one slash at each end.
 #[derive(Clone)]
-pub(crate) struct Registry(String);
+pub struct Registry(String);
 
-pub(crate) struct ObjectKey<'a> {
+pub struct ObjectKey<'a> {
     pub resource: &'a str,
-    pub namespace: Option<&'a str>,
+    pub(crate) namespace: Option<&'a str>,
     /// Has a slash only if the key follows none of the known layouts.
     pub name: &'a str,
 }
 
 impl Registry {
-    pub(crate) fn new(etcd_prefix: &str) -> Registry {
+    pub fn new(etcd_prefix: &str) -> Registry {
         Registry(match etcd_prefix.trim_matches('/') {
             "" => "/".to_string(),
             path => format!("/{path}/"),
         })
     }
 
-    pub(crate) fn prefix(&self) -> &str {
+    pub fn prefix(&self) -> &str {
         &self.0
     }
 
-    pub(crate) fn namespace_key(&self, name: &str) -> String {
+    pub fn namespace_key(&self, name: &str) -> String {
         format!("{}namespaces/{name}", self.0)
     }
 
@@ -50,7 +50,7 @@ impl Registry {
         format!("{}apiregistration.k8s.io/apiservices/{version}.{group}", self.0)
     }
 
-    pub(crate) fn parse<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
+    pub fn parse<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, mut rest) = path.split_once('/')?;
         if first.contains('.') || first == "services" {
@@ -70,7 +70,7 @@ impl Registry {
 }
 
 /// Whether `name` is a DNS label, as the name of a namespace must be.
-pub(crate) fn is_namespace_name(name: &str) -> bool {
+pub fn is_namespace_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=63).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('-') && !name.ends_with('-')
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Returns a note for each affected key. `earlier` and `current` have the keys of [`Namespace::keys_with_context`].
-pub(crate) fn affected(
+pub fn affected(
     namespace: &Namespace,
     plan: &RecoveryPlan,
     (earlier, current): (&Listing, &CurrentKeys),

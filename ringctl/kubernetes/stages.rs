@@ -17,22 +17,22 @@ use ringd_backup::revert::KeyChange;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// A write of an object.
-pub(crate) struct ObjectChange {
+pub struct ObjectChange {
     pub change: KeyChange,
     /// `None` if the value is encrypted or malformed.
     pub metadata: Option<Metadata>,
     /// Whether an owner was not found. It may be among the values that cannot be read.
-    pub has_unknown_owner: bool,
+    pub(crate) has_unknown_owner: bool,
 }
 
 impl ObjectChange {
-    pub(crate) fn uid(&self) -> Option<&String> {
+    pub fn uid(&self) -> Option<&String> {
         self.metadata.as_ref().map(|metadata| &metadata.uid)
     }
 }
 
 /// Groups of writes. No group shares a burst of writes with another, so that a small group appears at once.
-pub(crate) type Stage = Vec<Vec<ObjectChange>>;
+pub type Stage = Vec<Vec<ObjectChange>>;
 
 /// The parts of a recovery, in their order. Each has one stage for each level of ownership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

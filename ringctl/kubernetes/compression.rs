@@ -15,7 +15,7 @@ const DEFLATE: u8 = 1;
 
 /// The value in a frame, or else the bytes themselves. It refuses what the apiserver refuses, because `revert` must not
 /// write such a frame.
-pub(crate) fn unframe(bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
+pub fn unframe(bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
     let Some(rest) = bytes.strip_prefix(MAGIC) else {
         return Ok(bytes.into());
     };

@@ -13,7 +13,7 @@ pub(super) const DEPTH_MAX: usize = 128;
 pub(super) const FIELDS_MAX: usize = 2_000_000;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     #[error("larger than {VALUE_BYTES_MAX} bytes")]
     TooLarge,
     #[error("compressed from more than {INFLATED_BYTES_MAX} bytes")]

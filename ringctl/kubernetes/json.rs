@@ -4,7 +4,7 @@ use super::limits::INDENTED_BYTES_MAX;
 use serde::de::IgnoredAny;
 
 /// Returns `None` unless the value is a JSON object or array whose indented form is within the size limit.
-pub(crate) fn indent(value: &[u8]) -> Option<String> {
+pub fn indent(value: &[u8]) -> Option<String> {
     let text = str::from_utf8(value).ok()?.trim_start_matches('\u{feff}').trim_ascii();
     if !text.starts_with(['{', '[']) || serde_json::from_str::<IgnoredAny>(text).is_err() {
         return None;

@@ -21,7 +21,7 @@ const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 /// The part of an encrypted value that is searched for the name of its key.
 const ENCRYPTED_HEADER_BYTES_MAX: usize = 256;
 
-pub(crate) enum StoredValue {
+pub enum StoredValue {
     Object(Value),
     /// A protobuf object whose type is not in the schema, with only its [`summary`].
     UnknownType(Value),
@@ -150,7 +150,7 @@ struct JsonManagedFields {
 
 /// An object with at least its type, and those parts of its `metadata` that tell its identity and its times. The rest
 /// of a protobuf object is not checked.
-pub(crate) fn summary(bytes: &[u8]) -> Option<Value> {
+pub fn summary(bytes: &[u8]) -> Option<Value> {
     match Form::of(&compression::unframe(bytes).ok()?).ok()? {
         Form::Protobuf(envelope) => Some(envelope.summary()),
         Form::Json(bytes) => serde_json::to_value(serde_json::from_slice::<JsonSummary>(bytes).ok()?).ok(),
@@ -160,7 +160,7 @@ pub(crate) fn summary(bytes: &[u8]) -> Option<Value> {
 }
 
 impl StoredValue {
-    pub(crate) fn decode(bytes: &[u8]) -> StoredValue {
+    pub fn decode(bytes: &[u8]) -> StoredValue {
         if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
             return StoredValue::Encrypted(describe_encryption(rest));
         }
@@ -179,7 +179,7 @@ impl StoredValue {
     }
 
     /// The object, or as much of it as is known.
-    pub(crate) fn into_object(self) -> Option<Value> {
+    pub fn into_object(self) -> Option<Value> {
         match self {
             StoredValue::Object(object) | StoredValue::UnknownType(object) => Some(object),
             StoredValue::Encrypted(_) | StoredValue::Malformed | StoredValue::Other => None,
@@ -214,7 +214,7 @@ pub(super) fn kms_key_id(bytes: &[u8]) -> Option<String> {
 
 /// A stream of YAML documents, one for each key.
 #[derive(Default)]
-pub(crate) struct Documents {
+pub struct Documents {
     pub text: String,
     /// The number of Kubernetes' values that the documents do not show in full.
     pub incomplete: usize,
@@ -222,7 +222,7 @@ pub(crate) struct Documents {
 
 impl Documents {
     /// Adds a document that starts with a comment on `key`. Without a value, it has only that comment.
-    pub(crate) fn push(&mut self, key: &[u8], details: &str, value: Option<&[u8]>) {
+    pub fn push(&mut self, key: &[u8], details: &str, value: Option<&[u8]>) {
         self.text.extend(["---\n# ", &printable(key), ": ", details, "\n"]);
         if let Some(value) = value {
             self.incomplete += usize::from(!append(&mut self.text, value));
@@ -231,7 +231,7 @@ impl Documents {
 }
 
 /// Reports the values that documents did not show in full, because kubectl skips the comments that say so.
-pub(crate) fn warn_of_incomplete(count: usize) {
+pub fn warn_of_incomplete(count: usize) {
     if count > 0 {
         stderr_line!("Warning: values that cannot be shown in full: {count}; comments give the reasons");
     }
@@ -239,7 +239,7 @@ pub(crate) fn warn_of_incomplete(count: usize) {
 
 /// Returns a value as YAML, and whether that shows all of it. An object that cannot be decoded becomes a comment, so
 /// that kubectl never applies a part of it.
-pub(crate) fn render(bytes: &[u8]) -> (String, bool) {
+pub fn render(bytes: &[u8]) -> (String, bool) {
     let mut text = String::new();
     let is_complete = append(&mut text, bytes);
     (text, is_complete)

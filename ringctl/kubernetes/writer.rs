@@ -24,7 +24,7 @@ const STORED_NAMES: [(&str, &str); 4] = [
 
 /// A field manager, and the resource that it wrote. All names are printable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Writer {
+pub struct Writer {
     pub manager: String,
     /// Empty for the core group.
     pub api_group: String,
@@ -34,7 +34,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// `before` is `None` for a creation. Returns `None` if the values are encrypted, or do not name the writer.
-    pub(crate) fn of(key: &[u8], before: Option<&[u8]>, after: &[u8]) -> Option<Writer> {
+    pub fn of(key: &[u8], before: Option<&[u8]>, after: &[u8]) -> Option<Writer> {
         let new = StoredValue::decode(after).into_object()?;
         let old = before.map_or(Some(Value::Null), |value| StoredValue::decode(value).into_object())?;
         let mut entries = Vec::from_iter(managed_fields(&new));

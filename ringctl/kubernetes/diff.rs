@@ -11,14 +11,14 @@ const MANAGED_FIELDS: &str = "  managedFields:\n";
 
 /// What a diff does with `metadata.managedFields`, which changes with most writes, and is often half of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ManagedFields {
+pub enum ManagedFields {
     /// One comment says whether they have changed.
     Folded,
     Shown,
 }
 
 /// `None` stands for a key that does not exist.
-pub(crate) fn diff(before: Option<&[u8]>, after: Option<&[u8]>, managed_fields: ManagedFields) -> String {
+pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>, managed_fields: ManagedFields) -> String {
     let [mut old, mut new] = [before, after].map(|value| value.map(render).unwrap_or_default());
     if old == new && before != after {
         return "# only bytes that cannot be shown have changed\n".to_string();

@@ -4,7 +4,7 @@ use super::stored::StoredValue;
 use chrono::{DateTime, Utc};
 use serde_json::Value;
 
-pub(crate) struct Metadata {
+pub struct Metadata {
     pub kind: String,
     pub uid: String,
     /// The `deletionTimestamp`. The apiserver sets it with a put, and deletes the key once the finalizers have run.
@@ -12,20 +12,20 @@ pub(crate) struct Metadata {
     pub owners: Vec<Owner>,
 }
 
-pub(crate) struct Owner {
+pub struct Owner {
     pub kind: String,
     pub name: String,
-    pub uid: String,
-    pub is_controller: bool,
+    pub(crate) uid: String,
+    pub(crate) is_controller: bool,
 }
 
 impl Metadata {
     /// Returns `None` for a value that is encrypted, or is not an object.
-    pub(crate) fn read(value: &[u8]) -> Option<Metadata> {
+    pub fn read(value: &[u8]) -> Option<Metadata> {
         Metadata::of(&StoredValue::decode(value).into_object()?)
     }
 
-    pub(crate) fn of(object: &Value) -> Option<Metadata> {
+    pub fn of(object: &Value) -> Option<Metadata> {
         let text = |value: &Value| value.as_str().map(str::to_string);
         let metadata = &object["metadata"];
         let owners = items(&metadata["ownerReferences"]).iter().filter_map(|owner| {
@@ -46,7 +46,7 @@ impl Metadata {
 }
 
 /// The latest time in an object's metadata. This version was written then or later, since not every write records one.
-pub(crate) fn last_recorded_time(object: &Value) -> Option<DateTime<Utc>> {
+pub fn last_recorded_time(object: &Value) -> Option<DateTime<Utc>> {
     let metadata = &object["metadata"];
     // With a grace period, the deletion's timestamp is in the future.
     let has_grace = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) != 0;

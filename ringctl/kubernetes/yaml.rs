@@ -327,7 +327,7 @@ impl Sink for Writer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::sink::{send_json, send_value};
+    use crate::sink::{send_json, send_value};
     use serde_json::Value;
 
     #[test]

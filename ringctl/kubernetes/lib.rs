@@ -1,23 +1,26 @@
 //! Kubernetes' storage conventions: how the apiserver names and encodes its objects, and how they depend on each
 //! other. Nothing here contacts a cluster.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod cbor;
-pub(crate) mod cluster_scoped;
-pub(crate) mod compression;
-pub(crate) mod diff;
-pub(crate) mod encoding;
-pub(crate) mod json;
-pub(crate) mod keys;
+pub mod cluster_scoped;
+pub mod compression;
+pub mod diff;
+pub mod encoding;
+pub mod json;
+pub mod keys;
 mod limits;
-pub(crate) mod object;
+pub mod object;
 mod protobuf;
-pub(crate) mod recovery;
+pub mod recovery;
 mod schema;
 mod served;
 mod sink;
-pub(crate) mod stages;
-pub(crate) mod stored;
+pub mod stages;
+pub mod stored;
 mod wire;
-pub(crate) mod writer;
+pub mod writer;
 mod yaml;
 mod yaml_scalar;

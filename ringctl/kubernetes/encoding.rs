@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 /// What an apiserver must be configured for to decode a value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Encoding {
+pub enum Encoding {
     Plain {
         api_version: String,
         kind: String,
@@ -31,10 +31,10 @@ pub(crate) enum Encoding {
 
 /// The oldest current value of each encoding, among the values of one resource.
 #[derive(Default)]
-pub(crate) struct Witnesses(BTreeMap<Encoding, KeyValue>);
+pub struct Witnesses(BTreeMap<Encoding, KeyValue>);
 
 /// The facts about one resource and one encoding of its earlier values.
-pub(crate) struct Case<'a> {
+pub struct Case<'a> {
     pub registry: &'a Registry,
     pub resource: &'a str,
     pub encoding: &'a Encoding,
@@ -46,7 +46,7 @@ fn text(value: &Value) -> String {
 }
 
 impl Encoding {
-    pub(crate) fn of(value: &[u8]) -> Encoding {
+    pub fn of(value: &[u8]) -> Encoding {
         match StoredValue::decode(value) {
             StoredValue::Object(object) | StoredValue::UnknownType(object) => Encoding::Plain {
                 api_version: text(&object["apiVersion"]),
@@ -61,7 +61,7 @@ impl Encoding {
         }
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    pub fn is_encrypted(&self) -> bool {
         matches!(self, Encoding::Encrypted(_))
     }
 
@@ -98,7 +98,7 @@ fn covers(new: &Value, old: &Value) -> bool {
 }
 
 impl Witnesses {
-    pub(crate) fn add(&mut self, pair: &KeyValue) {
+    pub fn add(&mut self, pair: &KeyValue) {
         let encoding = Encoding::of(&pair.value);
         if self
             .0
@@ -117,13 +117,13 @@ impl Witnesses {
     }
 
     /// Whether no further value can be a better witness for an encoding at `revision`.
-    pub(crate) fn suffice_for(&self, encoding: &Encoding, revision: i64) -> bool {
+    pub fn suffice_for(&self, encoding: &Encoding, revision: i64) -> bool {
         let is_old_enough = |oldest: &KeyValue| !encoding.is_encrypted() || oldest.mod_revision <= revision;
         self.0.get(encoding).is_some_and(is_old_enough)
     }
 
     /// Whether these custom objects can be decoded once the definition `wanted` replaces `current`.
-    pub(crate) fn fit_definition(&self, wanted: &Value, current: Option<&Value>) -> bool {
+    pub fn fit_definition(&self, wanted: &Value, current: Option<&Value>) -> bool {
         let is_covered = current.is_some_and(|current| covers(wanted, current));
         is_covered || self.0.keys().all(|encoding| encoding.is_stored_under(wanted))
     }
@@ -146,14 +146,14 @@ impl Case<'_> {
     }
 
     /// The keys that [`Self::doubt`] looks up in the current state.
-    pub(crate) fn current_keys(&self) -> Vec<Bytes> {
+    pub fn current_keys(&self) -> Vec<Bytes> {
         let definition = self.registry.definition_key(self.resource);
         let keys = [definition, self.api_service_key(), Some(self.system_namespace_key())];
         keys.into_iter().flatten().map(Bytes::from).collect()
     }
 
     /// The keys that [`Self::doubt`] needs of the earlier state.
-    pub(crate) fn earlier_keys(&self) -> Vec<Bytes> {
+    pub fn earlier_keys(&self) -> Vec<Bytes> {
         let mut keys = self.current_keys();
         match self.witness() {
             Some(witness) if self.encoding.is_encrypted() => keys.push(witness.key.clone()),
@@ -164,7 +164,7 @@ impl Case<'_> {
     }
 
     /// Why the apiserver may be unable to decode the values; `None` if it can.
-    pub(crate) fn doubt(&self, earlier: &Listing, current: &Listing) -> Option<String> {
+    pub fn doubt(&self, earlier: &Listing, current: &Listing) -> Option<String> {
         (self.encryption_doubt(earlier, current)).or_else(|| self.version_doubt(earlier, current))
     }
 

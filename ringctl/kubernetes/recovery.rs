@@ -25,14 +25,14 @@ const LIVE_STATE_KINDS: [&str; 6] = [
 const GENERATED_KINDS: [&str; 2] = ["EndpointSlice", "Pod"];
 
 #[derive(Clone)]
-pub(crate) struct Namespace {
+pub struct Namespace {
     pub registry: Registry,
     pub name: String,
 }
 
 /// Why an object that differs from its earlier state is not written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Omission {
+pub enum Omission {
     OtherUid,
     /// The key exists, and one of its two values is encrypted or malformed.
     UnknownUid,
@@ -45,20 +45,20 @@ pub(crate) enum Omission {
     UnknownLayout,
 }
 
-pub(crate) struct RecoveryPlan {
+pub struct RecoveryPlan {
     pub stages: Vec<Stage>,
     pub omitted: Vec<(Bytes, Omission)>,
 }
 
 /// The state of a Namespace that exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NamespacePhase {
+pub enum NamespacePhase {
     Active,
     Terminating,
 }
 
 impl Omission {
-    pub(crate) fn describe(self) -> &'static str {
+    pub fn describe(self) -> &'static str {
         match self {
             Omission::OtherUid => "an object with another UID has this name",
             Omission::UnknownUid => "it exists, and its UID cannot be read",
@@ -73,18 +73,18 @@ impl Omission {
     }
 
     /// Whether the namespace may lack something that the operator expects back.
-    pub(crate) fn is_loss(self) -> bool {
+    pub fn is_loss(self) -> bool {
         !matches!(self, Omission::Live | Omission::Regenerated)
     }
 }
 
 impl Namespace {
-    pub(crate) fn key(&self) -> String {
+    pub fn key(&self) -> String {
         self.registry.namespace_key(&self.name)
     }
 
     /// Whether `key` is the Namespace or one of its objects.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         let parsed = self.registry.parse(key);
         parsed.is_some_and(|parsed| parsed.namespace == Some(&self.name)) || key == self.key().as_bytes()
     }
@@ -98,13 +98,13 @@ impl Namespace {
     }
 
     /// The Namespace and its objects.
-    pub(crate) fn keys(&self) -> KeySelection {
+    pub fn keys(&self) -> KeySelection {
         let namespace = self.clone();
         KeySelection::filtered(self.registry.prefix(), move |key| namespace.contains(key))
     }
 
     /// The keys that a recovery reads: its own, the cluster-scoped objects, and all Services for their addresses.
-    pub(crate) fn keys_with_context(&self) -> KeySelection {
+    pub fn keys_with_context(&self) -> KeySelection {
         let namespace = self.clone();
         KeySelection::filtered(self.registry.prefix(), move |key| {
             namespace.may_contain(key)
@@ -115,7 +115,7 @@ impl Namespace {
     }
 
     /// Returns `None` if the Namespace does not exist.
-    pub(crate) fn phase(&self, current: &CurrentKeys) -> Option<NamespacePhase> {
+    pub fn phase(&self, current: &CurrentKeys) -> Option<NamespacePhase> {
         let metadata = Metadata::read(&current.keys.get(self.key().as_bytes())?.value);
         Some(match metadata.and_then(|metadata| metadata.terminating_since) {
             Some(_) => NamespacePhase::Terminating,
@@ -125,7 +125,7 @@ impl Namespace {
 
     /// Returns an owner of the earlier Namespace if all its owners are deleted or terminating. The garbage collector
     /// would then delete the Namespace again.
-    pub(crate) fn lost_owner(&self, (earlier, current): (&Listing, &CurrentKeys)) -> Option<Owner> {
+    pub fn lost_owner(&self, (earlier, current): (&Listing, &CurrentKeys)) -> Option<Owner> {
         let mut owners = Metadata::read(&earlier.get(self.key().as_bytes())?.value)?.owners;
         let may_exist = |owner: &Owner| {
             let suffix = format!("/{}", owner.name);
@@ -149,7 +149,7 @@ impl Namespace {
 impl RecoveryPlan {
     /// Selects and orders the `changes` that would revert the namespace's keys. `earlier` and `current` have the keys
     /// of [`Namespace::keys_with_context`]. With `rolls_back`, objects that exist get their earlier state too.
-    pub(crate) fn new(
+    pub fn new(
         namespace: &Namespace,
         changes: Vec<KeyChange>,
         (earlier, current): (&Listing, &CurrentKeys),
@@ -201,12 +201,12 @@ impl RecoveryPlan {
         RecoveryPlan { stages, omitted }
     }
 
-    pub(crate) fn count_losses(&self) -> usize {
+    pub fn count_losses(&self) -> usize {
         self.omitted.iter().filter(|(_, omission)| omission.is_loss()).count()
     }
 
     /// The writes, in their order.
-    pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectChange> {
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectChange> {
         self.stages.iter().flatten().flatten()
     }
 }
@@ -232,7 +232,7 @@ fn uids<'a>(values: impl Iterator<Item = &'a Bytes>) -> HashSet<String> {
 
 /// Removes the objects that the garbage collector would delete, because the UIDs of all their owners are in `gone`.
 /// Adds their UIDs to `gone`, and returns their keys.
-pub(crate) fn remove_orphans(objects: &mut Vec<ObjectChange>, gone: &mut HashSet<String>) -> Vec<Bytes> {
+pub fn remove_orphans(objects: &mut Vec<ObjectChange>, gone: &mut HashSet<String>) -> Vec<Bytes> {
     let mut dependents: HashMap<&str, Vec<&Metadata>> = HashMap::new();
     for metadata in objects.iter().filter_map(|object| object.metadata.as_ref()) {
         for owner in &metadata.owners {
