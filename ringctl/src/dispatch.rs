@@ -2,10 +2,10 @@
 //!
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
-use crate::online::cli::syntax::{CommandPath, find_subcommand};
-use crate::online::program::Program;
 use crate::{commands, offline};
 use clap::Command;
+use ringctl_online::cli::syntax::{CommandPath, find_subcommand};
+use ringctl_online::program::Program;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 

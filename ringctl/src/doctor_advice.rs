@@ -1,6 +1,6 @@
 //! Tests that the commands and flags in the texts of a diagnosis exist.
 
-use crate::online::program::Program;
+use ringctl_online::program::Program;
 use std::fs;
 use std::path::Path;
 

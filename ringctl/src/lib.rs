@@ -15,13 +15,12 @@ mod doctor;
 #[cfg(test)]
 mod doctor_advice;
 mod offline;
-mod online;
 mod replay;
 mod source;
 mod trial;
 mod ui;
 
-use online::program::Program;
+use ringctl_online::program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

@@ -79,7 +79,7 @@ fn metrics_that_the_doctor_reads_exist() {
     let page = read("docs/reference/metrics.md");
     let mut problems = Vec::new();
     let mut sources = rust_files(&["ringctl/src/doctor"]);
-    let scrape = "ringctl/src/online/metrics.rs";
+    let scrape = "ringctl/online/metrics.rs";
     sources.push(RustSourceFile::new(scrape, &read(scrape)));
     for source in sources {
         let is_name = |text: &&str| text.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');

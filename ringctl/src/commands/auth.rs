@@ -1,8 +1,8 @@
 //! The `auth` commands.
 
-use crate::online::failure::Result;
-use crate::online::invocation::Invocation;
-use crate::online::terminal;
+use ringctl_online::failure::Result;
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal;
 use ringd_client::proto::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };

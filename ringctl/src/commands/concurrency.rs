@@ -4,12 +4,12 @@
 //! is interrupted leaves the queue at once. Except under the name `etcdctl`, they fail once the key is lost, and
 //! `lock` stops its command, because the next waiter is running by then.
 
-use crate::online::failure::{Failure, Result, describe};
-use crate::online::invocation::Invocation;
-use crate::online::print::{Printer, RangePrinter};
-use crate::online::program::Program;
-use crate::online::terminal::StopSignals;
-use crate::online::{exec, log};
+use ringctl_online::failure::{Failure, Result, describe};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{Printer, RangePrinter};
+use ringctl_online::program::Program;
+use ringctl_online::terminal::StopSignals;
+use ringctl_online::{exec, log};
 use ringctl_output::stderr_line;
 use ringd_client::proto::{RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, LockGuard, Session};

@@ -1,12 +1,12 @@
 //! The commands that address each member separately: `endpoint` and `defrag`.
 
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result, describe, exit};
-use crate::online::invocation::Invocation;
-use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
-use crate::online::program::Program;
-use crate::online::roles::MemberRaftRoles;
-use crate::online::{go, terminal};
+use ringctl_online::connect::Connector;
+use ringctl_online::failure::{Failure, Result, describe, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
+use ringctl_online::program::Program;
+use ringctl_online::roles::MemberRaftRoles;
+use ringctl_online::{go, terminal};
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringd_client::proto::{

@@ -1,8 +1,8 @@
 //! Runs an online command line from its words to its exit code.
 
 use super::{diff, parse};
-use crate::online::failure::{Failure, Result};
-use crate::online::program::Program;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

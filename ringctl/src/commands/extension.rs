@@ -2,9 +2,9 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
-use crate::online::failure::Result;
-use crate::online::invocation::Invocation;
 use crate::{doctor, replay, trial, ui};
+use ringctl_online::failure::Result;
+use ringctl_online::invocation::Invocation;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum RingdOnlyCommand {

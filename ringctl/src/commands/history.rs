@@ -1,15 +1,15 @@
 //! `history`: the revisions of a key or a prefix, from any source.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::print::Format;
-use crate::online::{go, terminal};
 use crate::source::{Source, SourceFlags, Spool};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::SecondsFormat;
 use ringctl_kubernetes::diff::{ManagedFields, diff};
 use ringctl_kubernetes::object::{Metadata, last_recorded_time};
 use ringctl_kubernetes::stored::{self, Documents};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::Format;
+use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringctl_output::table::size;
 use ringd_backup::KeySelection;

@@ -1,9 +1,9 @@
 //! The `lease` commands.
 
-use crate::online::failure::{Failure, Result, describe, exit};
-use crate::online::invocation::Invocation;
-use crate::online::print::{Format, HeaderOnlyOutput, LeaseDetails};
-use crate::online::{go, terminal};
+use ringctl_online::failure::{Failure, Result, describe, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{Format, HeaderOnlyOutput, LeaseDetails};
+use ringctl_online::{go, terminal};
 use ringd_client::Error;
 use ringd_client::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,

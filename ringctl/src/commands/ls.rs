@@ -1,9 +1,9 @@
 //! `ls`: one level of the keys below a prefix, with counts.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::{go, terminal};
 use crate::source::{Child, Detail, Keyspace, Prefix, Scan, SourceFlags};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringd_client::Bytes;
 use ringd_keys::printable;

@@ -1,10 +1,10 @@
 //! `alarm`, `move-leader` and `downgrade`.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
-use crate::online::invocation::Invocation;
-use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
-use crate::online::program::Program;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{DowngradeResult, HeaderOnlyOutput};
+use ringctl_online::program::Program;
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::downgrade_request::DowngradeAction;
 use ringd_client::proto::{

@@ -3,12 +3,12 @@
 use super::kv::is_serializable;
 use super::prune;
 use super::replace::{self, POLL_INTERVAL, RETRY_TIMEOUT};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::print::{Format, MemberList, MembershipChange, startup_settings};
-use crate::online::program::Program;
-use crate::online::roles::MemberRaftRoles;
-use crate::online::{go, terminal};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{Format, MemberList, MembershipChange, startup_settings};
+use ringctl_online::program::Program;
+use ringctl_online::roles::MemberRaftRoles;
+use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringd_client::proto::{
     self, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,

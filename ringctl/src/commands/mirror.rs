@@ -1,12 +1,12 @@
 //! `make-mirror`: copies a prefix to another cluster at one revision, then replays every later revision.
 
 use super::kv::{check_exclusive, prefix_range};
-use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::program::Program;
-use crate::online::terminal;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use ringctl_online::connect::{Connector, Credentials, DestinationTlsFlags};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::program::Program;
+use ringctl_online::terminal;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{

@@ -40,8 +40,8 @@ mod words;
 pub(crate) use entry::main;
 pub(crate) use parse::{command_tree, etcdctl_command_tree, find_subcommand};
 
-use crate::online::failure::{DEADLINE_EXCEEDED, Failure, Result};
-use crate::online::invocation::Invocation;
+use ringctl_online::failure::{DEADLINE_EXCEEDED, Failure, Result};
+use ringctl_online::invocation::Invocation;
 use ringd_client::Bytes;
 use std::time::Duration;
 

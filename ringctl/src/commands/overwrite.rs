@@ -2,7 +2,7 @@
 //! nightly job would after the cluster has lost its data.
 
 use crate::offline::lineage::Lineage;
-use crate::online::failure::{Failure, Result};
+use ringctl_online::failure::{Failure, Result};
 use ringctl_output::output_file;
 use ringctl_output::stderr_line;
 use std::path::Path;

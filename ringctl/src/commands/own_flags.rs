@@ -5,11 +5,11 @@
 
 use super::diff::{Operand, Place};
 use super::extension::RingdOnlyCommand;
-use crate::online::cli::syntax::{CommandPath, ScannedArgs};
-use crate::online::cli::variables::Variables;
-use crate::online::failure::{Failure, Result};
 use crate::source::{has_scheme, local_path};
 use clap::Subcommand;
+use ringctl_online::cli::syntax::{CommandPath, ScannedArgs};
+use ringctl_online::cli::variables::Variables;
+use ringctl_online::failure::{Failure, Result};
 use ringctl_output::stderr_line;
 
 /// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.

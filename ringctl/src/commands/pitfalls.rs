@@ -4,10 +4,10 @@
 //! something, nor for the default cluster. An operand is never dropped. Under the name `etcdctl`, none of this applies.
 
 use super::ZERO_KEY;
-use crate::online::cli::syntax::{CommandPath, ScannedArgs};
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
-use crate::online::program::Program;
+use ringctl_online::cli::syntax::{CommandPath, ScannedArgs};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
+use ringctl_online::program::Program;
 use ringd_client::Bytes;
 
 /// A command, a flag of it that must not be empty, and how to say what an empty value would mean.

@@ -4,11 +4,11 @@
 
 use super::replace::{POLL_INTERVAL, RETRY_TIMEOUT, STATUS_TIMEOUT, is_transient};
 use super::within;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::permissions::{ROOT_ADVICE, check_root, is_denied};
-use crate::online::roles::MemberRaftRoles;
-use crate::online::terminal;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::permissions::{ROOT_ADVICE, check_root, is_denied};
+use ringctl_online::roles::MemberRaftRoles;
+use ringctl_online::terminal;
 use ringctl_output::stderr_line;
 use ringd_client::proto::{Member, StatusResponse};
 use ringd_client::{Client, Error, Reason};

@@ -1,9 +1,9 @@
 //! The `quota` commands, and the table of use against quota that `usage` shows too.
 
-use crate::online::failure::{Failure, Result, call_failure};
-use crate::online::invocation::Invocation;
-use crate::online::terminal;
 use crate::source::overlaps;
+use ringctl_online::failure::{Failure, Result, call_failure};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal;
 use ringctl_output::columns::align;
 use ringctl_output::stderr_line;
 use ringd_client::{Bytes, Client, Error, Method};

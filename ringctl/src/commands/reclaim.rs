@@ -4,10 +4,10 @@
 //! full store refuses the put that would advance the revision, so one key is deleted in a revision of its own.
 
 use super::kv::prefix_range;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::permissions::{ROOT_ADVICE, is_denied};
-use crate::online::{go, terminal};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::permissions::{ROOT_ADVICE, is_denied};
+use ringctl_online::{go, terminal};
 use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest};
 use ringd_client::{Bytes, Client, Error, Reason};
 

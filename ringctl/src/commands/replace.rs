@@ -7,12 +7,12 @@
 //! etcd does not report how many learners it allows. If it has one already, the successor is therefore added first, so
 //! that a refusal comes before the removal.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::permissions::{ROOT_ADVICE, check_root, is_denied};
-use crate::online::print::startup_settings;
-use crate::online::roles::MemberRaftRoles;
-use crate::online::{go, terminal};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::permissions::{ROOT_ADVICE, check_root, is_denied};
+use ringctl_online::print::startup_settings;
+use ringctl_online::roles::MemberRaftRoles;
+use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringd_client::proto::{Member, MemberAddResponse, StatusResponse};
 use ringd_client::{Client, Code, Error, Reason};

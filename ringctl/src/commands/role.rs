@@ -3,11 +3,11 @@
 use super::ZERO_KEY;
 use super::kv::prefix_range;
 use super::pitfalls;
-use crate::online::cli::PositionalArgs;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::print::{HeaderOnlyOutput, RolePermissions};
-use crate::online::program::Program;
+use ringctl_online::cli::PositionalArgs;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{HeaderOnlyOutput, RolePermissions};
+use ringctl_online::program::Program;
 use ringd_client::Bytes;
 use ringd_client::proto::permission::Type;
 use ringd_client::proto::{

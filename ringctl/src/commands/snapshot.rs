@@ -9,13 +9,13 @@
 use super::overwrite::keep_if_newer;
 use super::replace::STATUS_TIMEOUT;
 use super::within;
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result, describe, exit};
-use crate::online::invocation::Invocation;
-use crate::online::program::Program;
-use crate::online::{go, log, terminal};
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use ringctl_online::connect::Connector;
+use ringctl_online::failure::{Failure, Result, describe, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::program::Program;
+use ringctl_online::{go, log, terminal};
 use ringctl_output::output_file::{self, is_saved_snapshot};
 use ringctl_output::progress::Progress;
 use ringctl_output::table::size;

@@ -1,11 +1,11 @@
 //! `txn`: reads a transaction from standard input.
 
 use super::{kv, words};
-use crate::online::cli::parse_line;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::program::Program;
-use crate::online::{go, terminal};
+use ringctl_online::cli::parse_line;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::program::Program;
+use ringctl_online::{go, terminal};
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{Compare, RequestOp, TxnRequest};

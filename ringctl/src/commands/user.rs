@@ -1,12 +1,12 @@
 //! The `user` commands.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::password::{decode, first_word, trimmed, warn_of_blanks};
-use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
-use crate::online::program::Program;
-use crate::online::terminal;
 use clap::ArgAction;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::password::{decode, first_word, trimmed, warn_of_blanks};
+use ringctl_online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
+use ringctl_online::program::Program;
+use ringctl_online::terminal;
 use ringctl_output::stderr_line;
 use ringd_client::proto::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

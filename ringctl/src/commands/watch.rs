@@ -1,12 +1,12 @@
 //! `watch`: prints the events of a key range, and optionally runs a command for each.
 
 use super::{kv, words};
-use crate::online::cli::{PositionalArgs, parse_line};
-use crate::online::failure::{Failure, Result, describe, exit};
-use crate::online::invocation::Invocation;
-use crate::online::print::{Format, Printer};
-use crate::online::program::Program;
-use crate::online::{exec, go, terminal};
+use ringctl_online::cli::{PositionalArgs, parse_line};
+use ringctl_online::failure::{Failure, Result, describe, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::print::{Format, Printer};
+use ringctl_online::program::Program;
+use ringctl_online::{exec, go, terminal};
 use ringctl_output::stderr_line;
 use ringd_client::proto::{WatchCreateRequest, WatchResponse};
 use ringd_client::{Bytes, Client, Error, Watcher};

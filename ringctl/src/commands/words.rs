@@ -1,8 +1,8 @@
 //! Splits the lines that `txn` and `watch --interactive` read into words.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
-use crate::online::program::Program;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
+use ringctl_online::program::Program;
 use ringd_client::Bytes;
 
 /// Splits at white space. Double quotes take Go's escapes, and single quotes take none.

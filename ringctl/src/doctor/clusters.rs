@@ -5,7 +5,7 @@
 
 use super::discovery::Listing;
 use super::probe::{Access, Fact, Probe, Unknown};
-use crate::online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
+use ringctl_online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use tokio::time::Instant;
 
 /// A process's start time follows from the boot time, which the kernel rounds to a second and moves with the clock.

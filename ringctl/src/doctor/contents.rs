@@ -4,9 +4,9 @@
 
 use super::probe::{Fact, Probe, Unknown};
 use super::text::clean;
-use crate::online::failure::{Failure, FailureKind};
 use crate::source::{KeyState, KeyStream, Keyspace, SortedKeys};
 use futures_util::future::join_all;
+use ringctl_online::failure::{Failure, FailureKind};
 use ringctl_output::text::counted;
 use ringd_backup::KeySelection;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,7 +1,7 @@
 //! The commands in a finding's cure. They are printed apart from its text, each with the flags of the examined cluster,
 //! because the bare command would change whichever cluster the shell's variables name.
 
-use crate::online::target::Target;
+use ringctl_online::target::Target;
 
 /// The commands that need only one cluster. The others need a file, a backup or a second cluster, and so do nothing if
 /// they are pasted as they stand.

@@ -3,9 +3,9 @@
 use super::probe::{Access, Contact, Unknown, by};
 use super::settings::Settings;
 use super::text::clean;
-use crate::online::failure::{Failure, FailureKind, Result, exit};
-use crate::online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use ringctl_online::failure::{Failure, FailureKind, Result, exit};
+use ringctl_online::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use ringd_client::Reason;
 use ringd_client::proto::MemberListRequest;
 use std::time::Duration;

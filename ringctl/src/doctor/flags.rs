@@ -2,8 +2,8 @@
 
 use super::checks;
 use super::probe::Access;
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result};
+use ringctl_online::connect::Connector;
+use ringctl_online::failure::{Failure, Result};
 use ringd_config::input;
 use std::time::Duration;
 

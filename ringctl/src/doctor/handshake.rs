@@ -2,7 +2,7 @@
 
 use super::probe::{Fact, Unknown, by};
 use super::text::clean;
-use crate::online::http::Origin;
+use ringctl_online::http::Origin;
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -2,7 +2,7 @@
 
 use super::probe::Probe;
 use super::text::bytes;
-use crate::online::metrics::Scrape;
+use ringctl_online::metrics::Scrape;
 use ringd_reactor::limits::{DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
 use serde::Serialize;
 use std::fmt;

@@ -28,15 +28,15 @@ pub(crate) use bundle::{Dashboard, stored_page};
 pub(crate) use checks::names as check_names;
 pub(crate) use flags::ExaminationFlags;
 
-use crate::online::failure::{Failure, Result, exit};
-use crate::online::invocation::Invocation;
-use crate::online::terminal;
 use bundle::{Bundle, Space};
 use cluster_probe::ClusterProbe;
 use examination::{Examination, Plan};
 use limits::{HASH_TIMEOUT, SPACE_TIMEOUT, STATUS_TIMEOUT};
 use overview::Overview;
 use probe::Access;
+use ringctl_online::failure::{Failure, Result, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal;
 use ringd_config::input;
 use ringd_log_core::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
 use serde_json::json;

@@ -5,7 +5,7 @@ use super::headroom::Usage;
 use super::probe::Probe;
 use super::text::{clean, seconds};
 use super::write_time::WriteTime;
-use crate::online::metrics::WAL_SYNCS;
+use ringctl_online::metrics::WAL_SYNCS;
 use ringctl_output::columns::shorten;
 use ringctl_output::table::size;
 use ringctl_output::text::{COLUMNS, counted, wrap};

@@ -3,14 +3,14 @@
 //! A login needs a quorum, and `/metrics` needs no login. So the metrics stand in for the calls that fail.
 
 use super::text::clean;
-use crate::online::connect::{Connector, Credentials};
-use crate::online::failure::Failure;
-use crate::online::http::Origin;
-use crate::online::metrics::{ACTIVE_PEERS, Scrape};
-use crate::online::permissions::is_denied;
-use crate::online::roles::MemberRaftRoles;
-use crate::online::tls_check;
 use futures_util::future::join_all;
+use ringctl_online::connect::{Connector, Credentials};
+use ringctl_online::failure::Failure;
+use ringctl_online::http::Origin;
+use ringctl_online::metrics::{ACTIVE_PEERS, Scrape};
+use ringctl_online::permissions::is_denied;
+use ringctl_online::roles::MemberRaftRoles;
+use ringctl_online::tls_check;
 use ringd_backup::server_errors::StatusError;
 use ringd_client::proto::admin::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, RangeRequest, StatusRequest, StatusResponse};

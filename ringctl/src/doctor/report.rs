@@ -2,9 +2,9 @@
 
 use super::cluster_probe::ClusterProbe;
 use super::cure;
-use crate::online::cli::GlobalFlags;
-use crate::online::shell;
-use crate::online::target::Target;
+use ringctl_online::cli::GlobalFlags;
+use ringctl_online::shell;
+use ringctl_online::target::Target;
 use ringctl_output::text::{COLUMNS, counted, wrap};
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! Text for the reports. Whatever a member sends passes [`clean`] when it is received.
 
-use crate::online::load::latency;
+use ringctl_online::load::latency;
 use ringd_keys::printable;
 
 pub(super) fn clean(text: impl ToString) -> String {

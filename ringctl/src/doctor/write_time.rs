@@ -6,7 +6,7 @@
 use super::cluster_probe::{ClusterProbe, Member};
 use super::limits::STALLED_SECONDS;
 use super::text::seconds;
-use crate::online::metrics::{Scrape, WAL_SYNCS};
+use ringctl_online::metrics::{Scrape, WAL_SYNCS};
 use ringd_log_core::write_time::WritePart;
 use serde::Serialize;
 use std::collections::BTreeMap;

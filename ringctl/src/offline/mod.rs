@@ -40,13 +40,13 @@ mod status;
 mod to_snapshot;
 mod verify;
 
-use crate::online::cli::help;
-use crate::online::cli::syntax::{CommandPath, ScannedArgs};
-use crate::online::failure::{Failure, exit};
-use crate::online::program::Program;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use output::Format;
+use ringctl_online::cli::help;
+use ringctl_online::cli::syntax::{CommandPath, ScannedArgs};
+use ringctl_online::failure::{Failure, exit};
+use ringctl_online::program::Program;
 use ringctl_output::stderr_line;
 use ringd_config::input::{ValueError, duration};
 use std::error::Error;

@@ -2,7 +2,7 @@
 
 pub(crate) use ringctl_output::table::size;
 
-use crate::online::terminal::BUFFER_BYTES;
+use ringctl_online::terminal::BUFFER_BYTES;
 use ringctl_output::stderr_line;
 use ringctl_output::table::Table;
 use std::error::Error;

@@ -3,9 +3,9 @@
 use super::limits::CALL_TIMEOUT;
 use super::process::{POLL_INTERVAL, Process};
 use super::scratch::Scratch;
-use crate::online::http::Origin;
-use crate::online::metrics::Scrape;
 use futures_util::future::try_join_all;
+use ringctl_online::http::Origin;
+use ringctl_online::metrics::Scrape;
 use ringd_client::proto::{RangeRequest, StatusRequest};
 use ringd_client::{Client, ClientBuilder};
 use serde::Serialize;

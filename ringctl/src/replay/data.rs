@@ -3,10 +3,10 @@
 use super::limits::LEASE_TTL_S;
 use crate::offline::data_file::DataFile;
 use crate::offline::snapshot_file;
-use crate::online::failure::Result;
 use crate::source::{KeyStream, Keyspace, SortedKeys};
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
+use ringctl_online::failure::Result;
 use ringd_backup::KeySelection;
 use ringd_state_machine::state::backend::{Row, names};
 use std::error::Error;

@@ -3,8 +3,8 @@
 //! The members hold the cluster's Secrets, and every local user can reach loopback. So they admit only a certificate
 //! that exists for one replay. That certificate also keeps the replay from connecting to any other server.
 
-use crate::online::tls_flags::TlsFlags;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use ringctl_online::tls_flags::TlsFlags;
 use ringctl_output::stderr_line;
 use std::error::Error;
 use std::fs::{self, File, Permissions};

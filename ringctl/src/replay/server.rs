@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Kind, Server, Settings};
 use super::limits::REQUEST_BYTES_MIN;
 use super::process::Process;
 use super::scratch::Scratch;
-use crate::online::roles::MemberRaftRoles;
+use ringctl_online::roles::MemberRaftRoles;
 use ringd_client::proto::StatusRequest;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_conversion::limits::ETCD_QUOTA_BYTES_DEFAULT;

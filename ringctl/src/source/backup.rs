@@ -1,6 +1,6 @@
 //! The flags that name a continuous backup and a moment in it.
 
-use crate::online::failure::{Failure, Result};
+use ringctl_online::failure::{Failure, Result};
 use ringctl_output::stderr_line;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
 use ringd_backup::{BackupTarget, BucketOptions, Identities, Timestamp};

@@ -5,8 +5,8 @@
 
 use super::limits::{BLOCK_BYTES, SORT_BYTES_MAX};
 use super::spool::{self, Spool};
-use crate::online::failure::{Failure, Result};
 use prost::Message;
+use ringctl_online::failure::{Failure, Result};
 use ringd_client::Bytes;
 use ringd_state_machine::mvcc::usage::KeyVersionSizes;
 use ringd_wire_format::bounded;

@@ -1,8 +1,8 @@
 //! Reads by key, which are the same for a cluster, a file and a backup.
 
 use super::stored::{StoredKeys, file_failure};
-use crate::online::failure::{Failure, Result};
 use futures_util::future::select_ok;
+use ringctl_online::failure::{Failure, Result};
 use ringd_backup::Timestamp;
 use ringd_client::proto::{KeyValue, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};

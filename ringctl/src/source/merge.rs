@@ -1,7 +1,7 @@
 //! Walks through two streams of keys side by side, with one item of each in memory.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
 use std::cmp::Ordering;
 
 /// Yields items in the ascending order of their keys, each key once.

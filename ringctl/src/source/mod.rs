@@ -31,8 +31,8 @@ pub(crate) use stream::{KeyState, KeyStream};
 
 use crate::offline::data_file::{self, DataFile};
 use crate::offline::input::is_standard_input;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
 use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary, HistoryVisitor};

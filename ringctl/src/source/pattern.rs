@@ -5,8 +5,8 @@
 //! same keys now. So if keys start with the very text, that is still what it means.
 
 use super::keyspace::Keyspace;
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
 use ringctl_output::stderr_line;
 use ringd_client::proto::RangeRequest;
 use ringd_client::{Bytes, Client, Reason};

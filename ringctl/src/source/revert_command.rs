@@ -1,8 +1,8 @@
 //! The `revert` commands that the page and the hints print.
 
-use crate::online::shell;
-use crate::online::target::{Target, path_flag};
 use crate::source::SourceFlags;
+use ringctl_online::shell;
+use ringctl_online::target::{Target, path_flag};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 

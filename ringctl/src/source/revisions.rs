@@ -4,7 +4,7 @@
 //! while it holds the lock that every write needs.
 
 use super::keyspace::{Keyspace, Lookup, Version};
-use crate::online::failure::Result;
+use ringctl_online::failure::Result;
 use ringd_client::proto::{KeyValue, RangeRequest, TxnRequest};
 use ringd_client::{Bytes, Client, Error, Reason};
 use std::ops::RangeInclusive;

@@ -7,7 +7,7 @@
 use super::keyspace::Keyspace;
 use super::limits::{COUNTED_KEYS_MAX, PAGE_BYTES, PAGE_KEYS};
 use super::pattern::matched;
-use crate::online::failure::Result;
+use ringctl_online::failure::Result;
 use ringd_client::proto::{KeyValue, RangeRequest};
 use ringd_client::{Bytes, prefix_end};
 use ringd_config::input::PrefixPattern;

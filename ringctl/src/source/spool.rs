@@ -1,7 +1,7 @@
 //! Bytes that are appended and read again, in bounded memory.
 
 use super::limits::SPOOL_MEMORY_BYTES_MAX;
-use crate::online::failure::{Failure, Result, exit};
+use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_output::temporary::{self, TemporaryFileError};
 use std::fs::File;
 use std::io;

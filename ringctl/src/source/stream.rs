@@ -8,7 +8,7 @@ use super::keyspace::Keyspace;
 use super::merge::SortedKeys;
 use super::scan::{Scan, ValuePages};
 use super::stored::{StoredKeys, ValueDigest, digest_of};
-use crate::online::failure::Result;
+use ringctl_online::failure::Result;
 use ringd_backup::KeySelection;
 use ringd_client::Bytes;
 use ringd_client::proto::{KeyValue, RangeRequest};

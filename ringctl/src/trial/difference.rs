@@ -1,6 +1,6 @@
 //! A difference between ringd's result and etcd's. It never holds a value or a password hash.
 
-use crate::online::go;
+use ringctl_online::go;
 use std::fmt;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -145,7 +145,7 @@ fn describe(ours: &Record, theirs: &Record) -> Option<String> {
     if ours.key != theirs.key {
         return Some(format!(
             "ringd wrote the key {} instead",
-            crate::online::go::quote(&ours.key)
+            ringctl_online::go::quote(&ours.key)
         ));
     }
     unequal("the write", our_kind, their_kind)

@@ -2,11 +2,11 @@
 
 use super::directory::MemberDirectory;
 use super::spool::{Spool, UnnamedFile};
-use crate::online::connect::Connector;
-use crate::online::go;
-use crate::online::http::Origin;
-use crate::online::metrics::Scrape;
-use crate::online::roles::MemberRaftRoles;
+use ringctl_online::connect::Connector;
+use ringctl_online::go;
+use ringctl_online::http::Origin;
+use ringctl_online::metrics::Scrape;
+use ringctl_online::roles::MemberRaftRoles;
 use ringctl_output::progress::Progress;
 use ringd_client::proto::{StatusRequest, StatusResponse};
 use ringd_client::{Client, Reason};

@@ -3,7 +3,7 @@
 //! A lease's remaining time is left out, because etcd 3.5 stores it only with an experimental flag.
 
 use super::difference::{Difference, unequal};
-use crate::online::go;
+use ringctl_online::go;
 use ringd_proto::authpb::{Role, User};
 use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::lease::LessorConfig;

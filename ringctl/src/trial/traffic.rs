@@ -1,6 +1,6 @@
 //! A member's reads, watches and CPU use, which its WAL lacks, from two scrapes of its metrics.
 
-use crate::online::metrics::Scrape;
+use ringctl_online::metrics::Scrape;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]

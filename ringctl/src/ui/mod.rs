@@ -16,13 +16,13 @@ mod versions;
 
 use crate::doctor::ExaminationFlags;
 use crate::offline::input;
-use crate::online::failure::{Failure, Result, exit};
-use crate::online::invocation::Invocation;
-use crate::online::target::Target;
-use crate::online::terminal::{self, StopSignals};
 use crate::source::{Detail, Keyspace, RevertCommand, Source, SourceFlags, revisions};
 use changes::Against;
 use overview::Overview;
+use ringctl_online::failure::{Failure, Result, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::target::Target;
+use ringctl_online::terminal::{self, StopSignals};
 use ringctl_output::stderr_line;
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::RangeRequest;

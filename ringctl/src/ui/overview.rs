@@ -1,9 +1,9 @@
 //! The parts of the overview, each as HTML by the name of its place on the page.
 
 use crate::doctor::{Dashboard, ExaminationFlags, stored_page};
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result};
 use crate::source::Keyspace;
+use ringctl_online::connect::Connector;
+use ringctl_online::failure::{Failure, Result};
 use ringctl_output::table::size;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::UsageRequest;

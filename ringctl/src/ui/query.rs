@@ -1,7 +1,7 @@
 //! The parameters of a request. Keys travel in their printable form, so that any bytes fit into JSON and URLs.
 
-use crate::online::failure::{Failure, Result};
 use percent_encoding::percent_decode_str;
+use ringctl_online::failure::{Failure, Result};
 use ringd_client::Bytes;
 
 #[derive(Clone, Copy)]

@@ -1,9 +1,9 @@
 //! `backup list` and `backup verify`.
 
-use crate::online::failure::{Failure, Result, exit};
-use crate::online::invocation::Invocation;
-use crate::online::terminal;
 use crate::source::{IdentityFlags, TargetFlags};
+use ringctl_online::failure::{Failure, Result, exit};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal;
 use ringctl_output::progress::Progress;
 use ringctl_output::stderr_line;
 use ringctl_output::table::{self, Table};

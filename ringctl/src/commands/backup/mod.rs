@@ -4,8 +4,8 @@ mod list;
 mod restore;
 mod run;
 
-use crate::online::failure::Result;
-use crate::online::invocation::Invocation;
+use ringctl_online::failure::Result;
+use ringctl_online::invocation::Invocation;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Backup {

@@ -1,12 +1,12 @@
 //! `backup restore`.
 
 use crate::commands::overwrite::keep_if_newer;
-use crate::online::failure::{Failure, Result, exit};
-use crate::online::http::Origin;
-use crate::online::invocation::Invocation;
-use crate::online::terminal::{self, StopSignals};
 use crate::source::{RestorePointFlags, print_warnings};
 use futures_util::future::join_all;
+use ringctl_online::failure::{Failure, Result, exit};
+use ringctl_online::http::Origin;
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal::{self, StopSignals};
 use ringctl_output::output_file;
 use ringctl_output::progress::Activity;
 use ringd_backup::restore::{StaleUsers, is_restored_file};

@@ -1,8 +1,8 @@
 //! Generates a load of puts to random keys, with one request in flight per client.
 
-use crate::online::failure::describe;
-use crate::online::terminal::StopSignals;
 use futures_util::future::join_all;
+use ringctl_online::failure::describe;
+use ringctl_online::terminal::StopSignals;
 use ringctl_output::progress::Progress;
 use ringd_client::proto::PutRequest;
 use ringd_client::{Bytes, Client};

@@ -1,7 +1,7 @@
 //! Reads a member's resident memory from its `/metrics` endpoint.
 
-use crate::online::connect::Connector;
-use crate::online::http::Origin;
+use ringctl_online::connect::Connector;
+use ringctl_online::http::Origin;
 use std::io;
 use std::time::Duration;
 

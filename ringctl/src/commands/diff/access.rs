@@ -1,8 +1,8 @@
 //! Decides which of `diff`'s live sources get the global credentials: only those of the cluster at `--endpoints`.
 
 use super::operand::Place;
-use crate::online::connect::{Connector, Credentials, TlsFlags};
-use crate::online::http::Origin;
+use ringctl_online::connect::{Connector, Credentials, TlsFlags};
+use ringctl_online::http::Origin;
 use ringd_client::proto::MemberListRequest;
 
 /// The connector for a live source, and whether it lacks credentials that `global` has.

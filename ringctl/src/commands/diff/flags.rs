@@ -1,7 +1,7 @@
 //! The flags that each of `diff`'s sources has for itself.
 
-use crate::online::connect::{Connector, Credentials};
-use crate::online::failure::{Failure, Result};
+use ringctl_online::connect::{Connector, Credentials};
+use ringctl_online::failure::{Failure, Result};
 
 /// For the cluster at `--endpoints`, a flag that is `None` leaves the global one in force.
 #[derive(Default)]

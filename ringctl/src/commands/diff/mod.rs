@@ -13,14 +13,14 @@ mod side;
 pub(crate) use operand::{Operand, Place};
 
 use crate::offline::input;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::{go, terminal};
 use crate::source::{Detail, IdentityFlags, KeyState, KeyStream, Merge, SortedKeys, TargetFlags};
 use flags::{FlagsOfA, FlagsOfB};
 use report::{Counts, Report};
 use ringctl_kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
 use ringctl_kubernetes::recovery::Namespace;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::{go, terminal};
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringd_backup::KeySelection;

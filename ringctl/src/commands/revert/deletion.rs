@@ -1,10 +1,10 @@
 //! Finds the moment at which the deletion of a namespace began: the put that gave it a `deletionTimestamp`.
 
 use super::past::Past;
-use crate::online::failure::{Failure, Result};
 use crate::source::Source;
 use ringctl_kubernetes::object::Metadata;
 use ringctl_kubernetes::recovery::Namespace;
+use ringctl_online::failure::{Failure, Result};
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary};

@@ -3,11 +3,11 @@
 use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
 use super::undecodable::{self, DecodingCheck, Doubts};
-use crate::online::failure::{Failure, Result};
-use crate::online::go;
 use ringctl_kubernetes::keys::Registry;
 use ringctl_kubernetes::object::Metadata;
 use ringctl_kubernetes::recovery::Omission;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::go;
 use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter};

@@ -5,12 +5,12 @@ use super::deletion;
 use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
 use super::undecodable::{self, DecodingCheck, Doubts};
-use crate::online::failure::{Failure, Result};
-use crate::online::{go, terminal};
 use ringctl_kubernetes::cluster_scoped;
 use ringctl_kubernetes::object::Metadata;
 use ringctl_kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryPlan, remove_orphans};
 use ringctl_kubernetes::stages::{ObjectChange, Stage};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::{go, terminal};
 use ringctl_output::progress::Activity;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{

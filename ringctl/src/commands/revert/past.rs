@@ -1,7 +1,7 @@
 //! Reads the earlier state that a revert goes back to, and the current one.
 
-use crate::online::failure::Result;
 use crate::source::{RevertCommand, Source, print_warnings};
+use ringctl_online::failure::Result;
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringd_backup::KeySelection;

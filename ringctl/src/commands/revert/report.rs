@@ -1,9 +1,9 @@
 //! Prints the plan and the outcome of a revert, and asks for the confirmation.
 
-use crate::online::failure::{Failure, Result};
-use crate::online::target::Target;
-use crate::online::{go, terminal};
 use ringctl_kubernetes::stored::{self, Documents};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::target::Target;
+use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringd_backup::revert::{KeyChange, RevertOutcome, SkipReason};
 use ringd_client::Bytes;

@@ -1,11 +1,11 @@
 //! Reads the evidence that `kubernetes::encoding` needs, and finds the earlier values that must not be written.
 
 use super::past::Past;
-use crate::online::failure::Result;
 use ringctl_kubernetes::encoding::{Case, Encoding, Witnesses};
 use ringctl_kubernetes::keys::{DEFINITIONS, Registry};
 use ringctl_kubernetes::object::Metadata;
 use ringctl_kubernetes::stored::StoredValue;
+use ringctl_online::failure::Result;
 use ringctl_output::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{self, Listing};

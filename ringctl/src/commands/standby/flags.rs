@@ -1,8 +1,8 @@
 //! The flags and texts that the commands for standby clusters share.
 
-use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
+use ringctl_online::connect::{Connector, Credentials, DestinationTlsFlags};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
 use ringd_backup::standby::Clusters;
 use ringd_client::{Bytes, Client};
 use ringd_config::input::{PrefixPattern, prefix_list};

@@ -1,10 +1,10 @@
 //! `promote`.
 
 use super::flags::{self, describe};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::target::Target;
-use crate::online::terminal;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::target::Target;
+use ringctl_online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};

@@ -1,11 +1,11 @@
 //! `replicate`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::log;
-use crate::online::permissions::check_source;
-use crate::online::terminal::{self, StopSignals};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::log;
+use ringctl_online::permissions::check_source;
+use ringctl_online::terminal::{self, StopSignals};
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_state_machine::state::standby::ClusterIdPrefix;
 use std::ffi::OsString;

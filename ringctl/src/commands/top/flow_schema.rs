@@ -4,8 +4,8 @@
 //! any of its clients. The apiserver in turn selects requests by user, which the store never learns.
 
 use super::writes::WriteReport;
-use crate::online::failure::{Failure, Result};
 use ringctl_kubernetes::stored::render;
+use ringctl_online::failure::{Failure, Result};
 use ringd_keys::printable;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

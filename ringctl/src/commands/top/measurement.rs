@@ -2,11 +2,11 @@
 
 use super::sample::{Accuracy, Sample};
 use super::writes::WriteReport;
-use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result, call_failure};
-use crate::online::load::{LOAD, LoadReport, SortOrder, TextTable};
-use crate::online::readiness;
 use futures_util::future::join_all;
+use ringctl_online::connect::Connector;
+use ringctl_online::failure::{Failure, Result, call_failure};
+use ringctl_online::load::{LOAD, LoadReport, SortOrder, TextTable};
+use ringctl_online::readiness;
 use ringctl_output::columns::align;
 use ringd_client::proto::StatusRequest;
 use ringd_client::{Client, Code, Error};

@@ -8,12 +8,12 @@ mod screen;
 mod writes;
 
 use super::endpoint::select_endpoints;
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::load::SortOrder;
-use crate::online::{go, terminal};
 use flow_schema::ApiClient;
 use measurement::MonitoredMembers;
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::load::SortOrder;
+use ringctl_online::{go, terminal};
 use ringd_keys::PREFIX_DEPTH_MAX;
 use ringd_log_core::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
 use ringd_proto::ringdpb::LoadRequest;

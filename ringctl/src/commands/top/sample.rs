@@ -4,7 +4,7 @@
 //! the caller's permissions, and the watches are not part of the measured load. All writes are read if they are few.
 //! Otherwise the revisions are divided into equal parts, and the start of each part stands for all of it.
 
-use crate::online::failure::{Failure, Result};
+use ringctl_online::failure::{Failure, Result};
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
 use ringd_client::{Client, Method};

@@ -1,14 +1,14 @@
 //! The full-screen, continuously updated display of `top`.
 
 use super::measurement::{Measurement, MonitoredMembers};
-use crate::online::failure::{Failure, Result, exit};
-use crate::online::load::{SortOrder, TextTable};
-use crate::online::terminal::StopSignals;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::{DefaultTerminal, Frame};
+use ringctl_online::failure::{Failure, Result, exit};
+use ringctl_online::load::{SortOrder, TextTable};
+use ringctl_online::terminal::StopSignals;
 use ringctl_output::columns::align;
 use ringd_keys::PREFIX_DEPTH_MAX;
 use ringd_proto::ringdpb::LoadRequest;

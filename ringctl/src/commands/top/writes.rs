@@ -1,8 +1,8 @@
 //! Sums a sample of writes by key, field manager and prefix. No part of a value is kept, except its writer's names.
 
 use super::sample::{Accuracy, Sample};
-use crate::online::load::{SortOrder, TextTable, rate, table};
 use ringctl_kubernetes::writer::Writer;
+use ringctl_online::load::{SortOrder, TextTable, rate, table};
 use ringctl_output::columns::shorten;
 use ringctl_output::table::size;
 use ringd_client::proto::{Event, KeyValue, event::EventType};

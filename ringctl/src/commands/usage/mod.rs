@@ -3,10 +3,10 @@
 mod history;
 
 use super::quota::{self, Selection};
-use crate::online::failure::{Failure, Result};
-use crate::online::invocation::Invocation;
-use crate::online::terminal;
 use crate::source::{Detail, Keyspace, Prefix, Scan, SourceFlags, USAGE, current_member};
+use ringctl_online::failure::{Failure, Result};
+use ringctl_online::invocation::Invocation;
+use ringctl_online::terminal;
 use ringctl_output::columns::align;
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;

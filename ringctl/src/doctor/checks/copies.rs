@@ -4,7 +4,7 @@ use super::outcome::Outcome;
 use crate::doctor::examination::Examination;
 use crate::doctor::probe::{Fact, Unknown};
 use crate::doctor::report::{Condition, Severity};
-use crate::online::metrics::Scrape;
+use ringctl_online::metrics::Scrape;
 use ringd_state_machine::state_table::ClusterRole;
 
 /// The lag of a standby cluster or a backup that is a finding, as in the alert rules.

@@ -3,7 +3,7 @@
 use super::outcome::Outcome;
 use crate::doctor::examination::Examination;
 use crate::doctor::report::{Condition, Severity};
-use crate::online::metrics::now;
+use ringctl_online::metrics::now;
 
 const EXPIRING: Condition = Condition {
     severity: Severity::Warning,

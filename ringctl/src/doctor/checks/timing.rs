@@ -6,7 +6,7 @@ use crate::doctor::probe::{Fact, Unknown};
 use crate::doctor::report::{Condition, Severity};
 use crate::doctor::text::seconds;
 use crate::doctor::write_time::{MemberTimes, WriteTime};
-use crate::online::metrics::{PEER_ROUND_TRIPS, WAL_SYNCS};
+use ringctl_online::metrics::{PEER_ROUND_TRIPS, WAL_SYNCS};
 
 /// What `docs/start/install.md` allows a sync and a round trip between members.
 const LATENCY_SECONDS_MAX: f64 = 0.01;

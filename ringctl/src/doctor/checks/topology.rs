@@ -4,7 +4,7 @@ use super::outcome::{Outcome, Verdict};
 use crate::doctor::examination::{Examination, Observation};
 use crate::doctor::probe::Unknown;
 use crate::doctor::report::{Condition, Severity};
-use crate::online::metrics::ACTIVE_PEERS;
+use ringctl_online::metrics::ACTIVE_PEERS;
 use ringd_config::{input, values};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -162,7 +162,7 @@ fn refusal(drops_users: bool) -> &'static str {
 
 fn new_root(password_file: &Path, revision: u64) -> Result<User, Box<dyn Error>> {
     let password = ringd_config::input::secret(&std::fs::read(password_file)?)?;
-    crate::online::password::warn_of_blanks(&password, "--root-password-file");
+    ringctl_online::password::warn_of_blanks(&password, "--root-password-file");
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes").into());
     }
