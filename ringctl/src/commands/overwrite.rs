@@ -1,7 +1,7 @@
 //! Keeps `snapshot save` and `backup restore` from replacing a snapshot with an older state of its cluster, as the
 //! nightly job would after the cluster has lost its data.
 
-use crate::offline::lineage::Lineage;
+use ringctl_data_files::lineage::Lineage;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_output::output_file;
 use ringctl_output::stderr_line;

@@ -1,12 +1,12 @@
 //! `import` and `export`: convert a stopped member's data directory in place, from etcd's form to ringd's and back.
 
-use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory, check_layout};
-use super::disk::ReadOnlyDisk;
 use super::forecast;
-use super::member_settings::MemberSettings;
 use super::output::{self, Format};
-use super::sizing::effective_quota;
 use clap::ArgAction;
+use ringctl_data_files::directory::{self, DirectoryError, LockMode, LockedDataDirectory, check_layout};
+use ringctl_data_files::disk::ReadOnlyDisk;
+use ringctl_data_files::member_settings::MemberSettings;
+use ringctl_data_files::sizing::effective_quota;
 use ringctl_output::progress::Progress;
 use ringctl_output::stderr_line;
 use ringd_config::values;

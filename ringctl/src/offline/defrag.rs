@@ -1,7 +1,8 @@
 //! `defrag`: erases what is compacted from the page file, and shrinks the file to the size of its contents.
 
-use super::directory::{self, LockMode, LockedDataDirectory};
-use super::{defrag_etcd, disk, log, output};
+use super::{defrag_etcd, output};
+use ringctl_data_files::directory::{self, LockMode, LockedDataDirectory};
+use ringctl_data_files::{disk, log};
 use ringctl_output::progress::Progress;
 use ringctl_output::stderr_line;
 use ringd_log_core::boot::defragment::defragment;

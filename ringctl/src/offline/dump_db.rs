@@ -1,9 +1,9 @@
 //! `dump-db`: prints the contents of a database, as lines of text, a JSON array or YAML documents.
 
-use super::data_file::database_in;
-use super::database::Database;
 use super::output::{self, Format};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ringctl_data_files::data_file::database_in;
+use ringctl_data_files::database::Database;
 use ringctl_kubernetes::stored::Documents;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

@@ -1,8 +1,9 @@
 //! `dump-logs`: prints the WAL's metadata and hard state, then one line per entry.
 
-use super::directory::{self, LockMode, LockedDataDirectory};
-use super::{log, output};
+use super::output;
 use raft::eraftpb::{ConfChange, ConfChangeType};
+use ringctl_data_files::directory::{self, LockMode, LockedDataDirectory};
+use ringctl_data_files::log;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::depth;
 use ringd_proto::etcdserverpb::InternalRaftRequest;

@@ -1,7 +1,7 @@
 //! Says that a fence is dropped. Offline commands make new clusters, which take writes, and a fence that came back with
 //! them would name a destination that may be gone.
 
-use super::database::Database;
+use ringctl_data_files::database::Database;
 use ringctl_output::stderr_line;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::{Fence, StandbyState};

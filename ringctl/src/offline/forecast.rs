@@ -1,6 +1,6 @@
 //! The report of `import --dry-run`.
 
-use super::sizing::{advised_budget, warnings};
+use ringctl_data_files::sizing::{advised_budget, warnings};
 use ringd_conversion::{ImportForecast, SpaceForExport};
 use ringd_log_core::budget::MemoryBudget;
 use serde_json::{Value, json};

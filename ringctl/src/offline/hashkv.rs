@@ -1,7 +1,7 @@
 //! `hashkv`: the hash of a file's key history, equal to `etcdctl endpoint hashkv` on a server with the same data.
 
-use super::database::Database;
 use super::output::{self, Format, OutputField};
+use ringctl_data_files::database::Database;
 use ringd_state_machine::mvcc::index::{IndexRebuildBatch, KeyIndexTree};
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;

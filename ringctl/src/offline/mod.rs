@@ -3,38 +3,22 @@
 //! Commands, flags, output and exit codes match etcdutl's, so scripts written for it keep working. Each command has its
 //! own file.
 
-mod backup;
 mod convert;
-pub(crate) mod data_file;
-mod database;
 mod defrag;
 mod defrag_etcd;
-mod directory;
-pub(crate) mod disk;
 mod dump_db;
 mod dump_logs;
 mod fences;
 mod forecast;
 mod hashkv;
-pub(crate) mod input;
-pub(crate) mod lineage;
-mod log;
-pub(crate) mod member_settings;
 mod move_wal;
 mod output;
-mod packing;
 mod page_file;
-pub(crate) mod pages;
 mod recover;
-mod replay;
 mod restore;
 mod restore_space;
-pub(crate) mod ringd_buckets;
 mod salvage;
 mod set_aside;
-pub(crate) mod sizing;
-pub(crate) mod snapshot_file;
-mod source;
 mod staging;
 mod status;
 mod to_snapshot;

@@ -3,9 +3,9 @@
 //! The old files are removed only once the copy is durable. They must not stay, because a member that lost its
 //! `--wal-dir` would start on them, without its later votes and entries.
 
-use super::directory::{DataDirFlags, LockMode, LockedDataDirectory};
 use super::output;
 use super::staging::{LOST_AND_FOUND, RestorePathContents, SET_ASIDE, StagingDirectory, target_state};
+use ringctl_data_files::directory::{DataDirFlags, LockMode, LockedDataDirectory};
 use ringd_config::cluster::has_log;
 use ringd_state_machine::state_table::Operation;
 use std::error::Error;

@@ -1,7 +1,7 @@
 //! `snapshot restore` from ringd's own files: a page file, with or without its WAL.
 
-use super::database::Database;
-use super::disk;
+use ringctl_data_files::database::Database;
+use ringctl_data_files::disk;
 use ringd_log_core::boot::backup::{Backup, BackupRestorer};
 use ringd_state_machine::state::backend::{EtcdDbImportSummary, names};
 use std::error::Error;

@@ -3,8 +3,8 @@
 //! The request is a file, because no call can be authorized without a quorum. It is no flag, because a flag would apply
 //! to every member of a StatefulSet. The member decides, since only it knows whether the quorum is lost.
 
-use super::directory::{DirectoryError, LockMode, check_layout, check_states, lock, names_in};
 use super::output;
+use ringctl_data_files::directory::{DirectoryError, LockMode, check_layout, check_states, lock, names_in};
 use ringd_log_core::assembly::volume::{
     RECOVERY_ACCEPTED, RECOVERY_ASKED, RECOVERY_FORCED, RECOVERY_OFFERED, RECOVERY_REFUSED, RECOVERY_REQUESTED,
 };

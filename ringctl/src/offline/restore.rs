@@ -1,12 +1,13 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 
-use super::database::Database;
-use super::disk::ProgressReportingDisk;
-use super::input::location;
-use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
-use super::{BadFlags, backup, fences, page_file, restore_space};
+use super::{BadFlags, fences, page_file, restore_space};
 use clap::ArgAction;
+use ringctl_data_files::backup;
+use ringctl_data_files::database::Database;
+use ringctl_data_files::disk::ProgressReportingDisk;
+use ringctl_data_files::input::location;
+use ringctl_data_files::source::Source;
 use ringctl_online::program::Program;
 use ringctl_output::progress::Progress;
 use ringctl_output::stderr_line;

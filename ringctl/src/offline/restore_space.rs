@@ -3,7 +3,7 @@
 //! The page file's size depends on how the values compress, and may be a small part of the snapshot's. A restore that
 //! would fit must not be refused, so if space is short, a sample of the records is restored in memory first.
 
-use super::database::Database;
+use ringctl_data_files::database::Database;
 use ringd_config::assembly::RestoredRevision;
 use ringd_disk::memory::MemoryDisk;
 use ringd_disk::space;

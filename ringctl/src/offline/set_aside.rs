@@ -3,9 +3,9 @@
 //! Only renames are used, so it needs no space. The data goes beside its directory, which leaves that empty for
 //! etcdutl, or stays inside a mount point. The WAL goes first: no server starts on a page file without it.
 
-use super::directory::{DataDirFlags, LockMode, check_layout, lock, names_in};
 use super::output;
 use super::staging::{LOST_AND_FOUND, SET_ASIDE};
+use ringctl_data_files::directory::{DataDirFlags, LockMode, check_layout, lock, names_in};
 use ringctl_output::output_file::{rename, unused_name};
 use ringd_config::cluster::has_log;
 use ringd_disk::file_system::FileSystem;

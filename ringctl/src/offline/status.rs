@@ -1,10 +1,10 @@
 //! `snapshot status`: prints a summary of a backup.
 
-use super::backup::{check_hash, require_hash};
-use super::database::Database;
 use super::output::{self, Format, OutputField};
-use super::source::Source;
 use crc32c::crc32c_append;
+use ringctl_data_files::backup::{check_hash, require_hash};
+use ringctl_data_files::database::Database;
+use ringctl_data_files::source::Source;
 use ringctl_online::program::Program;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;

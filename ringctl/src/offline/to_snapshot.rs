@@ -1,8 +1,9 @@
 //! `snapshot convert`: turns `member/snap/db`, or a copy of it, into a snapshot that etcd's tools and library open.
 
-use super::backup::check_hash;
-use super::database::{Database, DatabaseError};
-use super::{fences, snapshot_file};
+use super::fences;
+use ringctl_data_files::backup::check_hash;
+use ringctl_data_files::database::{Database, DatabaseError};
+use ringctl_data_files::snapshot_file;
 use ringctl_output::stderr_line;
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;

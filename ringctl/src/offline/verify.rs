@@ -2,10 +2,11 @@
 //!
 //! Scripts parse the lines on standard output, so their wording must not change.
 
-use super::database::Database;
-use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
-use super::disk::ReadOnlyDisk;
-use super::{log, output};
+use super::output;
+use ringctl_data_files::database::Database;
+use ringctl_data_files::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
+use ringctl_data_files::disk::ReadOnlyDisk;
+use ringctl_data_files::log;
 use ringctl_output::progress::Progress;
 use ringd_log_core::boot::database::has_files_of_ringd;
 use ringd_log_core::boot::directory::open_tracker;

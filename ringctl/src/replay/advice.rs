@@ -1,6 +1,6 @@
 //! The memory budget and the quota that suit a capture's data, by the rules of `docs/operating/sizing.md`.
 
-use crate::offline::sizing::advised_budget;
+use ringctl_data_files::sizing::advised_budget;
 use ringd_conversion::limits::ETCD_QUOTA_BYTES_DEFAULT;
 use serde::Serialize;
 

@@ -29,8 +29,8 @@ pub(crate) use spool::Spool;
 pub(crate) use stored::{Detail, StoredKeys};
 pub(crate) use stream::{KeyState, KeyStream};
 
-use crate::offline::data_file::{self, DataFile};
-use crate::offline::input::is_standard_input;
+use ringctl_data_files::data_file::{self, DataFile};
+use ringctl_data_files::input::is_standard_input;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_output::progress::Activity;

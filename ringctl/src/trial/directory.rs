@@ -1,8 +1,8 @@
 //! The member's directories: whose they are, and what an import's dry run says about them.
 
 use super::segment::{self, Segment};
-use crate::offline::member_settings::MemberSettings;
-use crate::offline::sizing;
+use ringctl_data_files::member_settings::MemberSettings;
+use ringctl_data_files::sizing;
 use ringctl_output::progress::Progress;
 use ringd_conversion::{DryRunOutcome, SnapAndWalDirs};
 use ringd_disk::buffer::ALIGNMENT;

@@ -3,9 +3,9 @@
 //! Apply refuses nothing that etcd accepts, so the replay alone cannot show them. Each check here calls the function
 //! that the server calls, on the state before the entry.
 
-use crate::offline::member_settings::MemberSettings;
 use bytes::Bytes;
 use raft::eraftpb::ConfChange;
+use ringctl_data_files::member_settings::MemberSettings;
 use ringd_log_core::budget::{MemoryBudget, available_memory};
 use ringd_proto::depth::{self, DecodeError};
 use ringd_proto::etcdserverpb::request_op::Request;

@@ -2,7 +2,7 @@
 
 use super::log::Position;
 use super::metadata::Metadata;
-use crate::offline::data_file::DataFile;
+use ringctl_data_files::data_file::DataFile;
 use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use ringd_storage::wal;

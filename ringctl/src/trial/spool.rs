@@ -2,7 +2,7 @@
 //!
 //! They never have a name. So no other user can open them, and the kernel frees them however the process ends.
 
-use crate::offline::disk;
+use ringctl_data_files::disk;
 use ringctl_output::table::size;
 use ringctl_output::temporary;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskOpOutcome, OpenMode, Operation};

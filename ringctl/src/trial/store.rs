@@ -6,10 +6,10 @@
 use super::log::Position;
 use super::metadata::Metadata;
 use super::spool::{Spool, UnnamedFileDisk};
-use crate::offline::data_file::DataFile;
-use crate::offline::pages::BlockingPageReader;
-use crate::offline::ringd_buckets::RingdBuckets;
 use bytes::Bytes;
+use ringctl_data_files::data_file::DataFile;
+use ringctl_data_files::pages::BlockingPageReader;
+use ringctl_data_files::ringd_buckets::RingdBuckets;
 use ringd_log_core::boot::read_state;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;

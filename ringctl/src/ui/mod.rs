@@ -15,10 +15,10 @@ mod space;
 mod versions;
 
 use crate::doctor::ExaminationFlags;
-use crate::offline::input;
 use crate::source::{Detail, Keyspace, RevertCommand, Source, SourceFlags, revisions};
 use changes::Against;
 use overview::Overview;
+use ringctl_data_files::input;
 use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::target::Target;

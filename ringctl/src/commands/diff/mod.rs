@@ -12,10 +12,10 @@ mod side;
 
 pub(crate) use operand::{Operand, Place};
 
-use crate::offline::input;
 use crate::source::{Detail, IdentityFlags, KeyState, KeyStream, Merge, SortedKeys, TargetFlags};
 use flags::{FlagsOfA, FlagsOfB};
 use report::{Counts, Report};
+use ringctl_data_files::input;
 use ringctl_kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
 use ringctl_kubernetes::recovery::Namespace;
 use ringctl_online::failure::{Failure, Result};

@@ -2,8 +2,8 @@
 
 use super::checkpoint::Rows;
 use super::report::{Loss, LossKind};
-use crate::offline::ringd_buckets::use_full_names;
 use prost::Message;
+use ringctl_data_files::ringd_buckets::use_full_names;
 use ringctl_output::stderr_line;
 use ringd_proto::authpb::User;
 use ringd_proto::etcdserverpb::InternalRaftRequest;

@@ -2,9 +2,10 @@
 
 use super::checkpoint::Rows;
 use super::replay::{Replay, is_visible};
-use crate::offline::database::PairVisitor;
-use crate::offline::ringd_buckets::tree;
-use crate::offline::{fences, snapshot_file};
+use crate::offline::fences;
+use ringctl_data_files::database::PairVisitor;
+use ringctl_data_files::ringd_buckets::tree;
+use ringctl_data_files::snapshot_file;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd_proto::ringdpb::Fence;
 use ringd_state_machine::limits::RESTORE_REVISION_MAX;

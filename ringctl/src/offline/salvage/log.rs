@@ -2,8 +2,8 @@
 
 use super::medium;
 use super::segment::{Item, Segment};
-use crate::offline::disk::ReadOnlyDisk;
 use raft::eraftpb::EntryType;
+use ringctl_data_files::disk::ReadOnlyDisk;
 use ringd_log_core::boot::applied;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;

@@ -10,7 +10,7 @@ const CACHE_BYTES: usize = 16 << 20;
 
 /// Why a page can't be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PageError {
+pub enum PageError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -24,14 +24,14 @@ pub(crate) enum PageError {
     },
 }
 
-pub(crate) struct BlockingPageReader<'a> {
+pub struct BlockingPageReader<'a> {
     store: &'a PageStore,
     disk: &'a mut dyn Disk,
     cache: PageCache,
 }
 
 impl<'a> BlockingPageReader<'a> {
-    pub(crate) fn new(store: &'a PageStore, disk: &'a mut dyn Disk) -> BlockingPageReader<'a> {
+    pub fn new(store: &'a PageStore, disk: &'a mut dyn Disk) -> BlockingPageReader<'a> {
         BlockingPageReader::with_cache(store, disk, None)
     }
 
@@ -46,7 +46,7 @@ impl<'a> BlockingPageReader<'a> {
     }
 
     /// Repeats `attempt` until it has all the pages that it needs.
-    pub(crate) fn read<T>(
+    pub fn read<T>(
         &mut self,
         mut attempt: impl FnMut(&Root, &mut PageCache) -> Result<T, ReadFailure>,
     ) -> Result<T, PageError> {

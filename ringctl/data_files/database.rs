@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// Why a database file can't be read to its end.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DatabaseError {
+pub enum DatabaseError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -84,17 +84,17 @@ pub(crate) enum DatabaseError {
 }
 
 /// A callback for each key and value. An error stops the iteration.
-pub(crate) type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
+pub type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
 
 /// Where a key and its value are in etcd's format. It is empty for a page file, whose records are found by revision.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct PairPlace {
+pub struct PairPlace {
     pub offset: u64,
     pub length: usize,
 }
 
 /// An open database file, locked so that no server can modify it.
-pub(crate) struct Database {
+pub struct Database {
     path: PathBuf,
     /// Whether to show a progress bar on a terminal.
     pub shows_progress: bool,
@@ -111,16 +111,12 @@ enum DatabaseFile {
 
 impl Database {
     /// Opens the [`Source`] that `path` names, waiting up to `timeout` for a server to release its lock.
-    pub(super) fn open(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
+    pub fn open(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
         Database::open_source(&Source::of(path)?, operation, timeout)
     }
 
     /// Like [`Self::open`]. A [`Source::PageFile`] is read whatever the state of its member.
-    pub(super) fn open_source(
-        source: &Source,
-        operation: Operation,
-        timeout: Duration,
-    ) -> Result<Database, DatabaseError> {
+    pub fn open_source(source: &Source, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
         let (lock, path) = (source.lock(timeout)?, source.path());
         if let (Source::Member { .. }, Some(snap)) = (source, path.parent()) {
             check_states(snap, operation)?;
@@ -164,12 +160,12 @@ impl Database {
     }
 
     /// Like [`Self::open`], for a command that takes the file for a backup, which an empty page file must not pass for.
-    pub(super) fn open_backup(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
+    pub fn open_backup(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
         Database::open(path, operation, timeout)?.into_backup()
     }
 
     /// Fails for a page file that has never had a checkpoint.
-    pub(super) fn into_backup(self) -> Result<Database, DatabaseError> {
+    pub fn into_backup(self) -> Result<Database, DatabaseError> {
         match &self.kind {
             DatabaseFile::Ringd(data) if data.fields().applied_index == 0 => Err(DatabaseError::Empty(self.path)),
             _ => Ok(self),
@@ -177,7 +173,7 @@ impl Database {
     }
 
     /// The revision of ringd's data. `None` for etcd's format, which does not store it.
-    pub(super) fn revision(&self) -> Option<i64> {
+    pub fn revision(&self) -> Option<i64> {
         match &self.kind {
             DatabaseFile::Etcd { .. } => None,
             DatabaseFile::Ringd(data) => Some(data.fields().revision.max(1)),
@@ -225,7 +221,7 @@ impl Database {
     }
 
     /// The database's size in bytes, up to the end of its last page.
-    pub(super) fn length(&self) -> u64 {
+    pub fn length(&self) -> u64 {
         match &self.kind {
             DatabaseFile::Etcd { file, .. } => file.length(),
             DatabaseFile::Ringd(data) => data.store.size(),
@@ -233,7 +229,7 @@ impl Database {
     }
 
     /// The size of the page file without its free pages. `None` for etcd's format.
-    pub(super) fn length_in_use(&self) -> Option<u64> {
+    pub fn length_in_use(&self) -> Option<u64> {
         match &self.kind {
             DatabaseFile::Etcd { .. } => None,
             DatabaseFile::Ringd(data) => Some(data.store.root().bytes_in_use()),
@@ -271,7 +267,7 @@ impl Database {
     }
 
     /// The bucket names, in order.
-    pub(super) fn buckets(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
+    pub fn buckets(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         match &mut self.kind {
             DatabaseFile::Etcd { file, source } => {
                 let buckets = list_buckets(file, &mut source.on(&mut self.disk))?;
@@ -282,7 +278,7 @@ impl Database {
     }
 
     /// The revision of the last compaction, finished or not; -1 if there was none.
-    pub(super) fn compact_revision(&mut self) -> Result<i64, DatabaseError> {
+    pub fn compact_revision(&mut self) -> Result<i64, DatabaseError> {
         let mut compacted = -1;
         self.for_each(names::META, &mut |key, value| {
             if let Some(Row::ScheduledCompaction(main) | Row::FinishedCompaction(main)) =
@@ -296,7 +292,7 @@ impl Database {
     }
 
     /// The cluster's source, if it was a standby cluster, and its fences. `None` also if they are unreadable.
-    pub(super) fn standby(&mut self) -> Option<StandbyState> {
+    pub fn standby(&mut self) -> Option<StandbyState> {
         if let DatabaseFile::Ringd(data) = &self.kind {
             return decode_standby(&data.standby_row(&mut self.disk).ok()??).ok();
         }
@@ -311,7 +307,7 @@ impl Database {
     }
 
     /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.
-    pub(super) fn for_each(&mut self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<(), DatabaseError> {
+    pub fn for_each(&mut self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<(), DatabaseError> {
         self.for_each_placed(bucket, |key, value, _| visit(key, value))
     }
 

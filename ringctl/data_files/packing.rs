@@ -51,7 +51,7 @@ pub(crate) enum UnpackError {
 }
 
 /// Reads as much as [`Packing::of`] needs.
-pub(super) fn read_start(input: &mut dyn Read) -> io::Result<Vec<u8>> {
+pub fn read_start(input: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     input.take(START_BYTES).read_to_end(&mut start)?;
     Ok(start)

@@ -28,18 +28,18 @@ static COPIES: Mutex<BTreeMap<PathBuf, File>> = Mutex::new(BTreeMap::new());
 /// Why an input can't be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} {cause}")]
-pub(crate) struct InputError {
+pub struct InputError {
     name: String,
     cause: UnpackError,
 }
 
 /// A file named `-` wins over standard input, because that is what scripts for 0.4.0 and for etcdutl mean.
-pub(crate) fn is_standard_input(name: &Path) -> bool {
+pub fn is_standard_input(name: &Path) -> bool {
     name.as_os_str() == DASH && name.symlink_metadata().is_err()
 }
 
 /// Fails if two inputs are both standard input, whose one snapshot would silently stand for both.
-pub(crate) fn check_distinct(first: &Path, second: &Path) -> Result<(), &'static str> {
+pub fn check_distinct(first: &Path, second: &Path) -> Result<(), &'static str> {
     let is_input = |name: &Path| is_standard_input(name) || name == Path::new(STANDARD_INPUT);
     if is_input(first) && is_input(second) {
         return Err("standard input can hold only one snapshot");
@@ -57,7 +57,7 @@ fn warn_of_unread_input() {
 
 /// Makes the temporary copy of an input if it needs one, and returns its [`location`]. A path that can't be opened is
 /// left to the caller, whose own attempt gives the usual error.
-pub(super) fn prepare(name: &Path) -> Result<PathBuf, InputError> {
+pub fn prepare(name: &Path) -> Result<PathBuf, InputError> {
     if is_copied(name) {
         return Ok(location(name));
     }
@@ -85,7 +85,7 @@ pub(super) fn prepare(name: &Path) -> Result<PathBuf, InputError> {
 }
 
 /// The path under which the data of a prepared input can be opened. For any other file, that is its name.
-pub(super) fn location(name: &Path) -> PathBuf {
+pub fn location(name: &Path) -> PathBuf {
     match COPIES.lock().unwrap_or_else(PoisonError::into_inner).get(name) {
         Some(copy) => temporary::path_of(copy),
         None => name.to_path_buf(),

@@ -24,7 +24,7 @@ const STEP: usize = 4096;
 
 /// Why ringd's data can't be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BucketError {
+pub enum BucketError {
     /// A page can't be read.
     #[error(transparent)]
     Page(#[from] PageError),
@@ -39,15 +39,15 @@ pub(crate) enum BucketError {
 }
 
 /// A page file's last checkpoint, and the changes after it if the WAL was replayed.
-pub(crate) struct RingdBuckets {
+pub struct RingdBuckets {
     pub store: PageStore,
-    pub later: Option<CheckpointChanges>,
+    pub(crate) later: Option<CheckpointChanges>,
     /// The pages that earlier calls of [`Self::value`] have read.
     value_cache: Option<PageCache>,
 }
 
 impl RingdBuckets {
-    pub(crate) fn new(store: PageStore, later: Option<CheckpointChanges>) -> RingdBuckets {
+    pub fn new(store: PageStore, later: Option<CheckpointChanges>) -> RingdBuckets {
         RingdBuckets {
             store,
             later,
@@ -56,7 +56,7 @@ impl RingdBuckets {
     }
 
     /// Visits a bucket's pairs in key order, until `visit` breaks.
-    pub(crate) fn for_each(
+    pub fn for_each(
         &self,
         disk: &mut dyn Disk,
         bucket: &[u8],
@@ -228,13 +228,13 @@ impl RingdBuckets {
 }
 
 /// Replaces the page file's keys of users or roles with etcd's.
-pub(super) fn use_full_names(pairs: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
+pub fn use_full_names(pairs: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
     let stored = std::mem::take(pairs).into_iter();
     pairs.extend(stored.map(|(key, value)| (full_name(&key, &value), value)));
 }
 
 /// The metadata tree that holds the pairs of one of etcd's buckets; for `key`, the one with the bump marker.
-pub(super) fn tree(bucket: &[u8]) -> TreeId {
+pub fn tree(bucket: &[u8]) -> TreeId {
     match bucket {
         names::ALARM => TreeId::Alarms,
         names::AUTH_ROLES => TreeId::Roles,

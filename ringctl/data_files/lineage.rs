@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Only a server locks a file against readers, and none runs on a snapshot.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct Lineage {
+pub struct Lineage {
     pub revision: i64,
     /// A snapshot has no cluster ID.
     members: BTreeSet<u64>,
@@ -18,7 +18,7 @@ pub(crate) struct Lineage {
 
 impl Lineage {
     /// Reads only a few pages. Returns `None` if the file is no readable database.
-    pub(crate) fn of(path: &Path) -> Option<Lineage> {
+    pub fn of(path: &Path) -> Option<Lineage> {
         let mut database = Database::open_backup(path, Operation::ReadData, LOCK_TIMEOUT).ok()?;
         database.shows_progress = false;
         let mut members = BTreeSet::new();
@@ -34,7 +34,7 @@ impl Lineage {
     }
 
     /// A file that lists no members may be of any cluster.
-    pub(crate) fn is_newer_than(&self, other: &Lineage) -> bool {
+    pub fn is_newer_than(&self, other: &Lineage) -> bool {
         let is_unknown = self.members.is_empty() || other.members.is_empty();
         self.revision > other.revision && (is_unknown || !self.members.is_disjoint(&other.members))
     }

@@ -9,18 +9,18 @@ use ringd_log_core::budget::MemoryBudget;
 const BUDGET_PER_INDEX_BYTE: u64 = 3;
 
 /// A negative `--quota-backend-bytes` disables the quota.
-pub(crate) fn effective_quota(flag: i64) -> Option<u64> {
+pub fn effective_quota(flag: i64) -> Option<u64> {
     match u64::try_from(flag).ok()? {
         0 => Some(ETCD_QUOTA_BYTES_DEFAULT),
         quota => Some(quota),
     }
 }
 
-pub(crate) fn advised_budget(index_bytes: u64) -> u64 {
+pub fn advised_budget(index_bytes: u64) -> u64 {
     (BUDGET_PER_INDEX_BYTE * index_bytes).max(MEMORY_BUDGET_MIN)
 }
 
-pub(crate) fn warnings(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Vec<String> {
+pub fn warnings(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Vec<String> {
     let mut warnings = forecast.warnings.clone();
     if quota.is_some_and(|quota| forecast.store.page_file_bytes >= quota - quota / 10) {
         warnings.push("the data is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE".to_string());

@@ -19,7 +19,7 @@ const VARIABLES: [&str; 8] = [
 ];
 
 /// The values of the server's flags of these names.
-pub(crate) struct MemberSettings {
+pub struct MemberSettings {
     /// `None` for the default, which says nothing about the member.
     pub name: Option<String>,
     pub max_request_bytes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct MemberSettings {
 
 impl MemberSettings {
     /// Reads them as the server does: a config file overrides all variables.
-    pub(crate) fn read(config_file: Option<&Path>) -> Result<MemberSettings, Box<dyn Error>> {
+    pub fn read(config_file: Option<&Path>) -> Result<MemberSettings, Box<dyn Error>> {
         let arguments = config_file
             .into_iter()
             .flat_map(|path| [OsStr::new("--config-file"), path.as_os_str()]);

@@ -20,12 +20,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) use super::database::PairPlace;
+pub use super::database::PairPlace;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// An open database, which is locked against servers and never written.
-pub(crate) struct DataFile {
+pub struct DataFile {
     /// The file or directory, as it was named.
     pub path: PathBuf,
     pub revision: i64,
@@ -37,20 +37,20 @@ pub(crate) struct DataFile {
 }
 
 /// The path of `member/snap/db` for a data directory, its `member` or its `member/snap`.
-pub(super) fn database_in(directory: &Path) -> Option<PathBuf> {
+pub fn database_in(directory: &Path) -> Option<PathBuf> {
     let snap = ["member/snap", "snap", ""].map(|path| directory.join(path));
     let mut files = snap.iter().flat_map(|snap| [snap.join("db"), snap.join(OLD_PAGE_FILE)]);
     files.find(|file| file.is_file())
 }
 
 /// Whether a path names what [`DataFile::open`] reads, rather than a continuous backup.
-pub(crate) fn is_data_file(path: &Path) -> bool {
+pub fn is_data_file(path: &Path) -> bool {
     let is_file = input::is_standard_input(path) || path.exists() && !path.is_dir();
     is_file || path.join("member").is_dir() || path.is_dir() && database_in(path).is_some()
 }
 
 /// The text of an error of this module, for a command whose `timeout_flag` limits the wait for a lock.
-pub(crate) fn describe(error: &(dyn Error + 'static), timeout_flag: &str) -> String {
+pub fn describe(error: &(dyn Error + 'static), timeout_flag: &str) -> String {
     match error.downcast_ref() {
         Some(DatabaseError::Directory(DirectoryError::InUse { path })) => {
             format!("{}: {LOCKED} {timeout_flag}", path.display())
@@ -89,7 +89,7 @@ fn warn_of_later_entries(database: &Path, applied: u64) {
 
 impl DataFile {
     /// Verifies the hash of a snapshot, and waits up to `timeout` for a server to release its lock.
-    pub(crate) fn open(path: &Path, timeout: Duration) -> Result<DataFile> {
+    pub fn open(path: &Path, timeout: Duration) -> Result<DataFile> {
         let file = if path.is_dir() {
             database_in(path).ok_or_else(|| not_a_data_directory(path))?
         } else {
@@ -135,13 +135,13 @@ impl DataFile {
     }
 
     /// The size of the database, and for a page file its size without free pages.
-    pub(crate) fn sizes(&self) -> (u64, Option<u64>) {
+    pub fn sizes(&self) -> (u64, Option<u64>) {
         let database = self.database.borrow();
         (database.length(), database.length_in_use())
     }
 
     /// Visits the versions up to `last` in revision order, until `visit` breaks.
-    pub(crate) fn for_each_version(
+    pub fn for_each_version(
         &self,
         last: i64,
         mut visit: impl FnMut(&KeyVersion, PairPlace) -> ControlFlow<()>,
@@ -167,24 +167,24 @@ impl DataFile {
     }
 
     /// Visits the main revision, key and sizes of all versions in revision order, reading as few values as possible.
-    pub(crate) fn for_each_size(&self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<()> {
+    pub fn for_each_size(&self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<()> {
         Ok(self.database.borrow_mut().for_each_size(visit)?)
     }
 
     /// The value of a put that [`Self::for_each_version`] has visited.
-    pub(crate) fn value(&self, revision: Revision, place: PairPlace) -> Result<Bytes> {
+    pub fn value(&self, revision: Revision, place: PairPlace) -> Result<Bytes> {
         let value = self.database.borrow_mut().value(revision, place)?;
         let lost = || format!("{}: revision {} has vanished", self.path.display(), revision.main);
         Ok(value.ok_or_else(lost)?)
     }
 
     /// Visits the pairs of one of etcd's buckets, in key order.
-    pub(crate) fn for_each_pair(&self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<()> {
+    pub fn for_each_pair(&self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<()> {
         Ok(self.database.borrow_mut().for_each(bucket, visit)?)
     }
 
     /// The TTL with which a lease was granted, if the lease exists.
-    pub(crate) fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
+    pub fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
         let mut ttl = None;
         self.database.borrow_mut().for_each(names::LEASE, &mut |key, value| {
             if key == id.to_be_bytes()

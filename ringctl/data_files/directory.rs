@@ -21,7 +21,7 @@ pub(super) const LOCKED: &str = "locked by another process; stop the server, or 
 
 /// Why a data directory or file can't be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryError {
+pub enum DirectoryError {
     /// Another process holds the lock.
     #[error("{}: {LOCKED} --timeout", path.display())]
     InUse {
@@ -92,7 +92,7 @@ pub(crate) enum DirectoryError {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct DataDirFlags {
+pub struct DataDirFlags {
     /// Path to the data directory
     #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: PathBuf,
@@ -102,13 +102,13 @@ pub(crate) struct DataDirFlags {
 }
 
 impl DataDirFlags {
-    pub(super) fn wal(&self) -> PathBuf {
+    pub fn wal(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member/wal"))
     }
 }
 
 /// A locked data directory. No server can start on it until this is dropped.
-pub(crate) struct LockedDataDirectory {
+pub struct LockedDataDirectory {
     pub data: PathBuf,
     /// It may be missing. [`Self::lock`] does not look for it under its old name.
     pub page_file: PathBuf,
@@ -120,12 +120,12 @@ pub(crate) struct LockedDataDirectory {
 
 impl LockedDataDirectory {
     /// Fails if the member was stopped in a state that refuses `operation`.
-    pub(super) fn check(&self, operation: Operation) -> Result<(), DirectoryError> {
+    pub fn check(&self, operation: Operation) -> Result<(), DirectoryError> {
         check_states(&snap_directory(&self.data), operation)
     }
 
     /// Locks ringd's or etcd's data directory, which must have a page file or a database, without modifying it.
-    pub(super) fn open(
+    pub fn open(
         flags: &DataDirFlags,
         operation: Operation,
         mode: LockMode,
@@ -139,7 +139,7 @@ impl LockedDataDirectory {
     }
 
     /// Like [`Self::open`], for a command that needs only the WAL.
-    pub(super) fn open_for_wal(
+    pub fn open_for_wal(
         flags: &DataDirFlags,
         operation: Operation,
         mode: LockMode,
@@ -168,7 +168,7 @@ impl LockedDataDirectory {
     }
 
     /// Locks a data directory, whatever its state.
-    pub(super) fn lock(
+    pub fn lock(
         flags: &DataDirFlags,
         mode: LockMode,
         timeout: Duration,
@@ -190,7 +190,7 @@ impl LockedDataDirectory {
 }
 
 /// Names the causes for which a data directory would seem to have no data.
-pub(super) fn check_layout(data: &Path) -> Result<(), DirectoryError> {
+pub fn check_layout(data: &Path) -> Result<(), DirectoryError> {
     if data.is_file() || data.join("snap").is_dir() && !data.join("member").exists() {
         let path = data.to_path_buf();
         return Err(DirectoryError::Misplaced { path });
@@ -203,24 +203,24 @@ pub(super) fn check_layout(data: &Path) -> Result<(), DirectoryError> {
 }
 
 /// Fails if the files in `snap` record a state that refuses `operation`.
-pub(super) fn check_states(snap: &Path, operation: Operation) -> Result<(), DirectoryError> {
+pub fn check_states(snap: &Path, operation: Operation) -> Result<(), DirectoryError> {
     Ok(stored_states(&names_in(snap)).check(operation)?)
 }
 
 /// The names in a directory; none if it cannot be read.
-pub(super) fn names_in(directory: &Path) -> Vec<String> {
+pub fn names_in(directory: &Path) -> Vec<String> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     files.filter_map(|file| file.file_name().into_string().ok()).collect()
 }
 
 /// Fails if the cluster's role refuses `operation`.
-pub(super) fn check_role(role: ClusterRole, operation: Operation) -> Result<(), DirectoryError> {
+pub fn check_role(role: ClusterRole, operation: Operation) -> Result<(), DirectoryError> {
     role.allows(operation).then_some(()).ok_or(DirectoryError::Copying)
 }
 
 /// How a file or directory is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LockMode {
+pub enum LockMode {
     /// A lock for reading; other readers are allowed.
     Shared,
     /// A lock for writing; no other process may hold one.
@@ -228,7 +228,7 @@ pub(crate) enum LockMode {
 }
 
 /// Locks a file or directory with the same lock that servers use. A `timeout` of zero waits forever.
-pub(super) fn lock(path: &Path, mode: LockMode, timeout: Duration) -> Result<File, DirectoryError> {
+pub fn lock(path: &Path, mode: LockMode, timeout: Duration) -> Result<File, DirectoryError> {
     let unreadable = |source| DirectoryError::Unreadable {
         path: path.to_path_buf(),
         source,

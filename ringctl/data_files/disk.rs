@@ -12,18 +12,18 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// A thread-based disk, which works without io_uring.
-pub(crate) fn open() -> io::Result<ThreadPoolDisk> {
+pub fn open() -> io::Result<ThreadPoolDisk> {
     ThreadPoolDisk::new(DiskOptions::default(), &Doorbell::new("ringctl")?)
 }
 
 /// A disk that reports the bytes read to a progress bar. For a packed input, it opens the temporary copy.
-pub(crate) struct ProgressReportingDisk {
+pub struct ProgressReportingDisk {
     disk: ThreadPoolDisk,
     progress: Progress,
 }
 
 impl ProgressReportingDisk {
-    pub(super) fn open(progress: Progress) -> io::Result<ProgressReportingDisk> {
+    pub fn open(progress: Progress) -> io::Result<ProgressReportingDisk> {
         Ok(ProgressReportingDisk {
             disk: open()?,
             progress,
@@ -66,7 +66,7 @@ impl Disk for ProgressReportingDisk {
 
 /// A disk that never modifies files. Opening a WAL or page file only rewrites bytes just read from it, or makes a
 /// repair that the next startup also makes. Such writes are reported as successful and discarded.
-pub(crate) struct ReadOnlyDisk {
+pub struct ReadOnlyDisk {
     disk: ProgressReportingDisk,
     completed: Vec<DiskCompletion>,
     buffered: Option<BufferedFile>,
@@ -79,7 +79,7 @@ struct BufferedFile {
 }
 
 impl ReadOnlyDisk {
-    pub(super) fn open() -> io::Result<ReadOnlyDisk> {
+    pub fn open() -> io::Result<ReadOnlyDisk> {
         Ok(ReadOnlyDisk {
             disk: ProgressReportingDisk::open(Progress::none())?,
             completed: Vec::new(),
@@ -88,7 +88,7 @@ impl ReadOnlyDisk {
     }
 
     /// Reports subsequent reads to `progress`.
-    pub(super) fn set_progress(&mut self, progress: Progress) {
+    pub fn set_progress(&mut self, progress: Progress) {
         self.disk.progress = progress;
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The data that a path stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// A backup, etcd's database, or an unknown file.
     Bbolt(PathBuf),
     /// The last checkpoint of a page file that is a copy, or is read without its WAL.
@@ -29,7 +29,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub(super) fn of(path: &Path) -> Result<Source, DirectoryError> {
+    pub fn of(path: &Path) -> Result<Source, DirectoryError> {
         let unreadable = |source| DirectoryError::Unreadable {
             path: path.to_path_buf(),
             source,
@@ -83,7 +83,7 @@ impl Source {
     }
 
     /// The last checkpoint of a member's page file. Other sources have no WAL anyway.
-    pub(super) fn without_wal(self) -> Source {
+    pub fn without_wal(self) -> Source {
         match self {
             Source::Member { pages, .. } => Source::PageFile(pages),
             other => other,
@@ -91,14 +91,14 @@ impl Source {
     }
 
     /// The file to read.
-    pub(super) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         match self {
             Source::Bbolt(path) | Source::PageFile(path) | Source::Member { pages: path, .. } => path,
         }
     }
 
     /// Keeps servers from changing the data. etcd locks its database, ringd the whole data directory.
-    pub(super) fn lock(&self, timeout: Duration) -> Result<File, DirectoryError> {
+    pub fn lock(&self, timeout: Duration) -> Result<File, DirectoryError> {
         if input::is_copied(self.path()) {
             return lock(&input::location(self.path()), LockMode::Shared, timeout);
         }

@@ -13,7 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, absolute};
 
 /// Fails if `path` exists.
-pub(super) fn check_absent(path: &Path) -> Result<(), String> {
+pub fn check_absent(path: &Path) -> Result<(), String> {
     match path.symlink_metadata() {
         Ok(_) => Err(format!("{} exists; name a new file for the backup", path.display())),
         Err(_) => Ok(()),
@@ -21,7 +21,7 @@ pub(super) fn check_absent(path: &Path) -> Result<(), String> {
 }
 
 /// Writes the database and its trailing hash. `for_each` visits a bucket's pairs, and is called twice for each.
-pub(crate) fn write(
+pub fn write(
     file: &mut File,
     mut for_each: impl FnMut(&[u8], PairVisitor<'_>) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
@@ -53,10 +53,7 @@ pub(crate) fn write(
 }
 
 /// Creates a file that only its owner can read, under a temporary name until `fill` has succeeded and it is durable.
-pub(super) fn create(
-    path: &Path,
-    fill: impl FnOnce(&mut File) -> Result<(), Box<dyn Error>>,
-) -> Result<(), Box<dyn Error>> {
+pub fn create(path: &Path, fill: impl FnOnce(&mut File) -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(".part");
     let failed = |error| format!("{}: {error}", partial.display());

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::path::Path;
 
 /// Verifies the file against its trailing hash. Returns `false` if it has none.
-pub(super) fn check_hash(name: &Path) -> Result<bool, Box<dyn Error>> {
+pub fn check_hash(name: &Path) -> Result<bool, Box<dyn Error>> {
     let mut checked = backup_hash::check(&input::prepare(name)?, |total| {
         let mut progress = Progress::of("hashing", total);
         move |bytes: u64| progress.advance(bytes)
@@ -19,7 +19,7 @@ pub(super) fn check_hash(name: &Path) -> Result<bool, Box<dyn Error>> {
 }
 
 /// Like `check_hash`, but a missing hash is an error.
-pub(super) fn require_hash(path: &Path) -> Result<(), Box<dyn Error>> {
+pub fn require_hash(path: &Path) -> Result<(), Box<dyn Error>> {
     if check_hash(path)? {
         return Ok(());
     }

@@ -9,12 +9,12 @@ use std::error::Error;
 use std::path::Path;
 
 /// Reads and validates the whole WAL.
-pub(super) fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
+pub fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
     Ok(wal::recover_all(&mut open(directory)?, directory, options())?)
 }
 
 /// Like [`read`], and checks that the WAL reaches the end that is recorded beside `page_file`.
-pub(super) fn read_to_end(directory: &Path, page_file: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
+pub fn read_to_end(directory: &Path, page_file: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
     Ok(wal::recover_all(
         &mut open(directory)?,
         directory,
@@ -52,12 +52,12 @@ fn options_beside(page_file: &Path) -> Options {
 }
 
 /// The index of the WAL's last entry.
-pub(super) fn last(log: &RecoveredWal) -> u64 {
+pub fn last(log: &RecoveredWal) -> u64 {
     log.entries.last().map_or(log.entries_after, |entry| entry.index)
 }
 
 /// Describes any inconsistency between the page file's applied state and the WAL.
-pub(super) fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
+pub fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
     let (applied, after, last) = (state.position.index, log.entries_after, last(log));
     if let Err(error) = state.check_wal(log) {
         return Some(error.to_string());
