@@ -2,7 +2,7 @@
 //!
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
-use crate::{commands, offline};
+use crate::commands;
 use clap::Command;
 use ringctl_online::cli::syntax::{CommandPath, find_subcommand};
 use ringctl_online::program::Program;
@@ -20,7 +20,7 @@ pub(crate) fn is_offline(program: Program, root: &Command, arguments: &[OsString
         Program::Etcdctl => false,
         Program::Etcdutl => true,
         Program::Ringctl => {
-            let (offline, online) = (offline::command_tree(), commands::command_tree());
+            let (offline, online) = (ringctl_offline::command_tree(), commands::command_tree());
             names_offline_command(root, [root, &offline, &online], arguments.to_vec())
         }
     }
@@ -34,7 +34,7 @@ fn names_offline_command(root: &Command, [all, offline, online]: [&Command; 3], 
         return has_offline_flag(&arguments);
     };
     let word = arguments.remove(position);
-    let next_offline = find_subcommand(offline, &word, offline::may_abbreviate);
+    let next_offline = find_subcommand(offline, &word, ringctl_offline::may_abbreviate);
     match (next_offline, commands::find_subcommand(online, &word)) {
         (None, Some(next)) if next.get_name() == "help" => {
             names_offline_command(root, [all, offline, online], arguments)
@@ -61,12 +61,12 @@ fn has_offline_flag(arguments: &[OsString]) -> bool {
 /// All commands of the program.
 pub(crate) fn command_tree(program: Program) -> Command {
     let tree = match program {
-        Program::Ringctl => merge(commands::command_tree(), &offline::command_tree())
+        Program::Ringctl => merge(commands::command_tree(), &ringctl_offline::command_tree())
             .mut_subcommand("compaction", |command| command.override_usage("<revision | latest>"))
             .mut_arg("write_out", |flag| flag.help(WRITE_OUT_HELP))
             .about("Client and offline tool for ringd and etcd"),
         Program::Etcdctl => commands::etcdctl_command_tree(),
-        Program::Etcdutl => offline::command_tree(),
+        Program::Etcdutl => ringctl_offline::command_tree(),
     };
     tree.name(program.name())
 }

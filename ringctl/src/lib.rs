@@ -14,7 +14,6 @@ mod dispatch;
 mod doctor;
 #[cfg(test)]
 mod doctor_advice;
-mod offline;
 mod replay;
 mod source;
 mod trial;
@@ -41,7 +40,7 @@ pub fn main() -> ExitCode {
     }
     let tree = dispatch::command_tree(program);
     if dispatch::is_offline(program, &tree, &arguments) {
-        offline::main(program, &tree, arguments)
+        ringctl_offline::main(program, &tree, arguments)
     } else {
         commands::main(program, &tree, arguments)
     }

@@ -3,7 +3,6 @@
 use super::Command;
 use super::extension::RingdOnlyCommand;
 use super::{own_flags, pitfalls};
-use crate::offline;
 use clap::{CommandFactory, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use ringctl_online::cli::syntax::{self, CommandPath};
@@ -76,7 +75,7 @@ pub(crate) fn etcdctl_command_tree() -> clap::Command {
 
 /// ringctl's own commands have no abbreviations, so that etcdctl's keep working.
 fn may_abbreviate(name: &str) -> bool {
-    !RingdOnlyCommand::has_subcommand(name) && offline::may_abbreviate(name)
+    !RingdOnlyCommand::has_subcommand(name) && ringctl_offline::may_abbreviate(name)
 }
 
 /// The subcommand that `word` names or abbreviates.

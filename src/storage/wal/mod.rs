@@ -69,7 +69,7 @@
 //! * Startup: `recovery` replays, and `recovery::replace` replaces a corrupt WAL. The scan in `segment` reports whether
 //!   a tail looks torn, and `recovery::repair` decides whether to discard the tail.
 //! * Other readers: `readback` for lagging followers, `scrub` for the scrubber (rule 42), `offline` and `raw` for
-//!   tools. `offline` has its own test for a torn tail. `readback` and `ringctl/src/offline/salvage/segment.rs` read
+//!   tools. `offline` has its own test for a torn tail. `readback` and `ringctl/offline/salvage/segment.rs` read
 //!   frames without the scan in `segment`, so a change of the format concerns them too.
 //! * Errors: `error` has those that callers get, and `defect` the reasons why bytes are invalid.
 //!

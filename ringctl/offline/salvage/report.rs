@@ -1,6 +1,6 @@
 //! The losses of a salvage, and how they are printed.
 
-use crate::offline::output::{self, Format};
+use crate::output::{self, Format};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::error::Error;

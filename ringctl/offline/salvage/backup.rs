@@ -2,7 +2,7 @@
 
 use super::checkpoint::Rows;
 use super::replay::{Replay, is_visible};
-use crate::offline::fences;
+use crate::fences;
 use ringctl_data_files::database::PairVisitor;
 use ringctl_data_files::ringd_buckets::tree;
 use ringctl_data_files::snapshot_file;

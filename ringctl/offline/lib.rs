@@ -3,6 +3,9 @@
 //! Commands, flags, output and exit codes match etcdutl's, so scripts written for it keep working. Each command has its
 //! own file.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod convert;
 mod defrag;
 mod defrag_etcd;
@@ -133,12 +136,12 @@ impl LockTimeout {
 struct BadFlags(String);
 
 /// The offline commands and their flags.
-pub(crate) fn command_tree() -> clap::Command {
+pub fn command_tree() -> clap::Command {
     CommandLine::command()
 }
 
 /// ringctl's own commands have no abbreviations, so that etcdutl's keep working.
-pub(crate) fn may_abbreviate(name: &str) -> bool {
+pub fn may_abbreviate(name: &str) -> bool {
     !OWN_COMMANDS.contains(&name)
 }
 
@@ -210,7 +213,7 @@ fn scan(program: Program, root: &clap::Command, mut arguments: Vec<OsString>) ->
 }
 
 /// Runs an offline command. `tree` has all commands of the program, and `arguments` exclude its name.
-pub(crate) fn main(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> ExitCode {
+pub fn main(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> ExitCode {
     let mut root = command_tree().name(program.name());
     let write_out = root.get_arguments().find(|flag| flag.get_id() == "write_out").cloned();
     root = write_out.iter().fold(root, describe_formats);
