@@ -15,7 +15,6 @@ mod doctor;
 #[cfg(test)]
 mod doctor_advice;
 mod replay;
-mod source;
 mod trial;
 mod ui;
 

@@ -1,6 +1,5 @@
 //! `history`: the revisions of a key or a prefix, from any source.
 
-use crate::source::{Source, SourceFlags, Spool};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::SecondsFormat;
 use ringctl_kubernetes::diff::{ManagedFields, diff};
@@ -12,6 +11,7 @@ use ringctl_online::print::Format;
 use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
 use ringctl_output::table::size;
+use ringctl_source::{Source, SourceFlags, Spool};
 use ringd_backup::KeySelection;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary};
 use ringd_keys::printable;

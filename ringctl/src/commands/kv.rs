@@ -1,13 +1,13 @@
 //! `get`, `put`, `del` and `compaction`.
 
 use super::{ZERO_KEY, pitfalls, within};
-use crate::source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags, Spool};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::print::{Format, Printer, RangePrinter};
 use ringctl_online::program::Program;
 use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
+use ringctl_source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags, Spool};
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{

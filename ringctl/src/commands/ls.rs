@@ -1,10 +1,10 @@
 //! `ls`: one level of the keys below a prefix, with counts.
 
-use crate::source::{Child, Detail, Keyspace, Prefix, Scan, SourceFlags};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::{go, terminal};
 use ringctl_output::stderr_line;
+use ringctl_source::{Child, Detail, Keyspace, Prefix, Scan, SourceFlags};
 use ringd_client::Bytes;
 use ringd_keys::printable;
 use serde_json::json;

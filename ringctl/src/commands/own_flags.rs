@@ -5,12 +5,12 @@
 
 use super::diff::{Operand, Place};
 use super::extension::RingdOnlyCommand;
-use crate::source::{has_scheme, local_path};
 use clap::Subcommand;
 use ringctl_online::cli::syntax::{CommandPath, ScannedArgs};
 use ringctl_online::cli::variables::Variables;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_output::stderr_line;
+use ringctl_source::{has_scheme, local_path};
 
 /// Flags that a wrapper sets and its caller overrides, and that do not select data. The last one wins, with a warning.
 const OVERRIDABLE: &[&str] = &[

@@ -1,11 +1,11 @@
 //! The `quota` commands, and the table of use against quota that `usage` shows too.
 
-use crate::source::overlaps;
 use ringctl_online::failure::{Failure, Result, call_failure};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal;
 use ringctl_output::columns::align;
 use ringctl_output::stderr_line;
+use ringctl_source::overlaps;
 use ringd_client::{Bytes, Client, Error, Method};
 use ringd_config::input::{self, PrefixPattern};
 use ringd_keys::printable;

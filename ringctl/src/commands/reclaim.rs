@@ -29,7 +29,7 @@ impl Reclaim {
             }
         };
         let (client, _) = invocation.connect_without_default_timeout().await?;
-        let prefix = &crate::source::prefix_to_delete(prefix, &client).await?;
+        let prefix = &ringctl_source::prefix_to_delete(prefix, &client).await?;
         let (start, end) = prefix_range(prefix);
         // The other calls may take long, but a cluster that serves nothing must not hold the command for ever.
         let brief = client.with_timeout(invocation.globals.command_timeout);

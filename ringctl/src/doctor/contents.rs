@@ -4,10 +4,10 @@
 
 use super::probe::{Fact, Probe, Unknown};
 use super::text::clean;
-use crate::source::{KeyState, KeyStream, Keyspace, SortedKeys};
 use futures_util::future::join_all;
 use ringctl_online::failure::{Failure, FailureKind};
 use ringctl_output::text::counted;
+use ringctl_source::{KeyState, KeyStream, Keyspace, SortedKeys};
 use ringd_backup::KeySelection;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::{Instant, timeout_at};

@@ -1,12 +1,12 @@
 //! The data with which every run starts, and the check of that with which it ends.
 
 use super::limits::LEASE_TTL_S;
-use crate::source::{KeyStream, Keyspace, SortedKeys};
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use ringctl_data_files::data_file::DataFile;
 use ringctl_data_files::snapshot_file;
 use ringctl_online::failure::Result;
+use ringctl_source::{KeyStream, Keyspace, SortedKeys};
 use ringd_backup::KeySelection;
 use ringd_state_machine::state::backend::{Row, names};
 use std::error::Error;

@@ -30,7 +30,6 @@ mod step;
 mod usage;
 mod writer;
 
-use crate::source::{Detail, Source};
 use crate::trial::INCONCLUSIVE;
 use crate::trial::capture::Capture;
 use crate::trial::segment::{self, Segment};
@@ -47,6 +46,7 @@ use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal;
 use ringctl_output::stderr_line;
+use ringctl_source::{Detail, Source};
 use ringd_backup::restore::RestorePoint;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_log_core::budget::MemoryBudget;

@@ -6,10 +6,10 @@
 use super::limits::{LISTED_MAX, LISTING_TIME};
 use super::query::Query;
 use super::versions;
-use crate::source::{
+use ringctl_online::failure::{COMPACTED, Failure, Result};
+use ringctl_source::{
     Keyspace, Lookup, Merge, Merged, RevertCommand, Scan, SortedKeys, StoredKeys, level_end, revisions,
 };
-use ringctl_online::failure::{COMPACTED, Failure, Result};
 use ringd_client::proto::KeyValue;
 use ringd_client::{Bytes, prefix_end};
 use ringd_keys::printable;

@@ -3,8 +3,8 @@
 use super::changes::Baseline;
 use super::limits::{CHANGES_MAX, LISTED_MAX, LISTING_TIME};
 use super::query::Query;
-use crate::source::{Child, Keyspace, Scan};
 use ringctl_online::failure::{Failure, Result};
+use ringctl_source::{Child, Keyspace, Scan};
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::{Event, RangeRequest, WatchCreateRequest};
 use ringd_client::{Bytes, Client, Watcher};

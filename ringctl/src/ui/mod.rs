@@ -15,7 +15,6 @@ mod space;
 mod versions;
 
 use crate::doctor::ExaminationFlags;
-use crate::source::{Detail, Keyspace, RevertCommand, Source, SourceFlags, revisions};
 use changes::Against;
 use overview::Overview;
 use ringctl_data_files::input;
@@ -24,6 +23,7 @@ use ringctl_online::invocation::Invocation;
 use ringctl_online::target::Target;
 use ringctl_online::terminal::{self, StopSignals};
 use ringctl_output::stderr_line;
+use ringctl_source::{Detail, Keyspace, RevertCommand, Source, SourceFlags, revisions};
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::RangeRequest;
 use server::Site;

@@ -1,10 +1,10 @@
 //! The parts of the overview, each as HTML by the name of its place on the page.
 
 use crate::doctor::{Dashboard, ExaminationFlags, stored_page};
-use crate::source::Keyspace;
 use ringctl_online::connect::Connector;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_output::table::size;
+use ringctl_source::Keyspace;
 use ringd_keys::printable;
 use ringd_proto::ringdpb::UsageRequest;
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;

@@ -5,8 +5,8 @@
 
 use super::limits::{LARGEST_KEYS_MAX, LISTED_MAX, MEASURING_TIME};
 use super::query::Query;
-use crate::source::{Keyspace, Scan, StoredKeys, USAGE, current_member};
 use ringctl_online::failure::{Failure, Result};
+use ringctl_source::{Keyspace, Scan, StoredKeys, USAGE, current_member};
 use ringd_client::proto::RangeRequest;
 use ringd_client::{Bytes, Client, Code};
 use ringd_keys::printable;

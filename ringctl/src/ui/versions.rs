@@ -5,13 +5,13 @@
 use super::excerpt::{self, is_change, part};
 use super::limits::{HEX_BYTES_MAX, TEXT_BYTES_MAX, VERSIONS_MAX};
 use super::query::Query;
-use crate::source::revisions::find_deletion;
-use crate::source::{Keyspace, Lookup, RevertCommand, Version};
 use ringctl_kubernetes::diff::{ManagedFields, diff};
 use ringctl_kubernetes::stored::{self, StoredValue};
 use ringctl_kubernetes::{compression, json};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::go;
+use ringctl_source::revisions::find_deletion;
+use ringctl_source::{Keyspace, Lookup, RevertCommand, Version};
 use ringd_client::Bytes;
 use ringd_client::proto::KeyValue;
 use serde_json::{Value, json};

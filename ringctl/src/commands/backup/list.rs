@@ -1,12 +1,12 @@
 //! `backup list` and `backup verify`.
 
-use crate::source::{IdentityFlags, TargetFlags};
 use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal;
 use ringctl_output::progress::Progress;
 use ringctl_output::stderr_line;
 use ringctl_output::table::{self, Table};
+use ringctl_source::{IdentityFlags, TargetFlags};
 use ringd_backup::catalog::{self, BackupTimeline, Gap};
 use ringd_backup::{BackupTarget, Lack, Moment};
 use serde_json::json;

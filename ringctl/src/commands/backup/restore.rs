@@ -1,7 +1,6 @@
 //! `backup restore`.
 
 use crate::commands::overwrite::keep_if_newer;
-use crate::source::{RestorePointFlags, print_warnings};
 use futures_util::future::join_all;
 use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_online::http::Origin;
@@ -9,6 +8,7 @@ use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal::{self, StopSignals};
 use ringctl_output::output_file;
 use ringctl_output::progress::Activity;
+use ringctl_source::{RestorePointFlags, print_warnings};
 use ringd_backup::restore::{StaleUsers, is_restored_file};
 use serde_json::json;
 use std::path::PathBuf;

@@ -1,10 +1,10 @@
 //! `backup run`.
 
-use crate::source::{IdentityFlags, TargetFlags};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal::StopSignals;
 use ringctl_online::{go, log};
+use ringctl_source::{IdentityFlags, TargetFlags};
 use ringd_backup::Recipients;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;

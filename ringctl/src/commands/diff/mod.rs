@@ -12,7 +12,6 @@ mod side;
 
 pub(crate) use operand::{Operand, Place};
 
-use crate::source::{Detail, IdentityFlags, KeyState, KeyStream, Merge, SortedKeys, TargetFlags};
 use flags::{FlagsOfA, FlagsOfB};
 use report::{Counts, Report};
 use ringctl_data_files::input;
@@ -23,6 +22,7 @@ use ringctl_online::invocation::Invocation;
 use ringctl_online::{go, terminal};
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
+use ringctl_source::{Detail, IdentityFlags, KeyState, KeyStream, Merge, SortedKeys, TargetFlags};
 use ringd_backup::KeySelection;
 use side::{OpenSide, Opener, Side, within};
 use std::ffi::OsString;

@@ -1,7 +1,7 @@
 //! The syntax of `diff`'s two operands.
 
-use crate::source::local_path;
 use ringctl_online::failure::{Failure, Result};
+use ringctl_source::local_path;
 use ringd_backup::Timestamp;
 use ringd_backup::restore::RestorePoint;
 use ringd_config::input;

@@ -1,10 +1,10 @@
 //! Decides what differs in a key, and prints it.
 
-use crate::source::{KeyState, Merged};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringctl_kubernetes::diff::{ManagedFields, diff};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::go;
+use ringctl_source::{KeyState, Merged};
 use ringd_client::proto::KeyValue;
 use serde_json::{Value, json};
 

@@ -3,13 +3,13 @@
 use super::access::connector_for;
 use super::flags::SideFlags;
 use super::operand::{Operand, Place};
-use crate::source::limits::RESPONSE_BYTES_MAX;
-use crate::source::{Detail, Keyspace, Source, local_path};
-use crate::source::{IdentityFlags, TargetFlags};
 use ringctl_data_files::data_file::is_data_file;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_output::stderr_line;
+use ringctl_source::limits::RESPONSE_BYTES_MAX;
+use ringctl_source::{Detail, Keyspace, Source, local_path};
+use ringctl_source::{IdentityFlags, TargetFlags};
 use ringd_backup::restore::{RestorePoint, SourceBackup};
 use ringd_backup::{BackupTarget, BucketOptions, KeySelection};
 use ringd_client::Client;

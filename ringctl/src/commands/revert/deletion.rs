@@ -1,12 +1,12 @@
 //! Finds the moment at which the deletion of a namespace began: the put that gave it a `deletionTimestamp`.
 
 use super::past::Past;
-use crate::source::Source;
 use ringctl_kubernetes::object::Metadata;
 use ringctl_kubernetes::recovery::Namespace;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
+use ringctl_source::Source;
 use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary};
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::{KeySelection, Timestamp};

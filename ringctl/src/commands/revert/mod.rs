@@ -11,7 +11,6 @@ mod past;
 mod report;
 mod undecodable;
 
-use crate::source::{RevertCommand, Source, SourceFlags};
 use namespace::NamespaceRevert;
 use past::Past;
 use report::Reporter;
@@ -22,6 +21,7 @@ use ringctl_online::go;
 use ringctl_online::invocation::Invocation;
 use ringctl_online::print::Format;
 use ringctl_output::stderr_line;
+use ringctl_source::{RevertCommand, Source, SourceFlags};
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::LeasePolicy;
 use ringd_client::Client;

@@ -4,10 +4,10 @@
 //! clusters can have the same ones. Therefore some keys are compared too: what the cluster has not written since the
 //! file's revision must be the same in both.
 
-use crate::source::Source;
 use ringctl_kubernetes::keys::Registry;
 use ringctl_online::failure::Result;
 use ringctl_online::go;
+use ringctl_source::Source;
 use ringd_backup::KeySelection;
 use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::{KeyValue, MemberListRequest, RangeRequest};

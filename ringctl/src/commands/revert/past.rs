@@ -1,9 +1,9 @@
 //! Reads the earlier state that a revert goes back to, and the current one.
 
-use crate::source::{RevertCommand, Source, print_warnings};
 use ringctl_online::failure::Result;
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
+use ringctl_source::{RevertCommand, Source, print_warnings};
 use ringd_backup::KeySelection;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint};
 use ringd_backup::revert::{CurrentKeys, Listing};

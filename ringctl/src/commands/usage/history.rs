@@ -3,7 +3,7 @@
 //! A member sums by plain prefixes, and goes through its whole store for each call. So it is asked once, for the tree
 //! below the pattern's head, and the matching branches of that tree are added up here.
 
-use crate::source::overlaps;
+use ringctl_source::overlaps;
 use ringd_client::Bytes;
 use ringd_config::input::PrefixPattern;
 use ringd_keys::prefixes;

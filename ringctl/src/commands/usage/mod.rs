@@ -3,7 +3,6 @@
 mod history;
 
 use super::quota::{self, Selection};
-use crate::source::{Detail, Keyspace, Prefix, Scan, SourceFlags, USAGE, current_member};
 use ringctl_online::failure::{Failure, Result};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::terminal;
@@ -11,6 +10,7 @@ use ringctl_output::columns::align;
 use ringctl_output::progress::Activity;
 use ringctl_output::stderr_line;
 use ringctl_output::table::size;
+use ringctl_source::{Detail, Keyspace, Prefix, Scan, SourceFlags, USAGE, current_member};
 use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code};
 use ringd_config::input::PrefixPattern;

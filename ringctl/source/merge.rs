@@ -5,23 +5,23 @@ use ringctl_online::go;
 use std::cmp::Ordering;
 
 /// Yields items in the ascending order of their keys, each key once.
-pub(crate) trait SortedKeys {
+pub trait SortedKeys {
     type Item;
 
     fn key(item: &Self::Item) -> &[u8];
 
-    async fn next(&mut self) -> Result<Option<Self::Item>>;
+    fn next(&mut self) -> impl Future<Output = Result<Option<Self::Item>>>;
 }
 
 /// The items of one key.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Merged<T> {
+pub enum Merged<T> {
     OnlyFirst(T),
     OnlySecond(T),
     Both(T, T),
 }
 
-pub(crate) struct Merge<S: SortedKeys> {
+pub struct Merge<S: SortedKeys> {
     first: Peeked<S>,
     second: Peeked<S>,
 }
@@ -60,7 +60,7 @@ impl<S: SortedKeys> Peeked<S> {
 }
 
 impl<S: SortedKeys> Merge<S> {
-    pub(crate) fn new(first: S, second: S) -> Merge<S> {
+    pub fn new(first: S, second: S) -> Merge<S> {
         Merge {
             first: Peeked::new(first),
             second: Peeked::new(second),
@@ -68,7 +68,7 @@ impl<S: SortedKeys> Merge<S> {
     }
 
     /// The items of the next key that either stream has.
-    pub(crate) async fn next(&mut self) -> Result<Option<Merged<S::Item>>> {
+    pub async fn next(&mut self) -> Result<Option<Merged<S::Item>>> {
         let order = match (self.first.peek().await?, self.second.peek().await?) {
             (Some(first), Some(second)) => first.cmp(second),
             (Some(_), None) => Ordering::Less,

@@ -15,48 +15,48 @@ use std::collections::BinaryHeap;
 
 /// A put or a deletion.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct IndexEntry {
+pub struct IndexEntry {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(int64, tag = "2")]
     pub revision: i64,
     #[prost(uint32, tag = "3")]
-    pub sub: u32,
+    pub(crate) sub: u32,
     #[prost(int64, tag = "4")]
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     #[prost(int64, tag = "5")]
-    pub version: i64,
+    pub(crate) version: i64,
     #[prost(int64, tag = "6")]
-    pub lease: i64,
+    pub(crate) lease: i64,
     #[prost(bool, tag = "7")]
     pub is_deletion: bool,
     /// Whether this is the key's current value. The index sets it.
     #[prost(bool, tag = "8")]
-    pub is_live: bool,
+    pub(crate) is_live: bool,
     #[prost(uint64, tag = "9")]
-    pub value_bytes: u64,
+    pub(crate) value_bytes: u64,
     #[prost(uint64, tag = "10")]
-    pub stored_value_bytes: u64,
+    pub(crate) stored_value_bytes: u64,
     /// Where a backup's value is in the spool of values, or a pair in its file.
     #[prost(uint64, tag = "11")]
-    pub offset: u64,
+    pub(crate) offset: u64,
     #[prost(int64, optional, tag = "12")]
-    pub time: Option<i64>,
+    pub(crate) time: Option<i64>,
     /// The two halves of the value's digest, if the index has digests.
     #[prost(uint64, tag = "13")]
-    pub digest_start: u64,
+    pub(crate) digest_start: u64,
     #[prost(uint64, tag = "14")]
-    pub digest_end: u64,
+    pub(crate) digest_end: u64,
     /// The length of the pair in its file.
     #[prost(uint64, tag = "15")]
-    pub pair_bytes: u64,
+    pub(crate) pair_bytes: u64,
     /// A small value, if all values are to be read.
     #[prost(bytes = "bytes", optional, tag = "16")]
-    pub value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
 }
 
 impl IndexEntry {
-    pub(crate) fn sizes(&self) -> KeyVersionSizes {
+    pub fn sizes(&self) -> KeyVersionSizes {
         KeyVersionSizes {
             value_bytes: self.value_bytes as usize,
             stored_value_bytes: self.stored_value_bytes as usize,
@@ -97,7 +97,7 @@ pub(crate) struct IndexBuilder {
 }
 
 #[derive(Default)]
-pub(crate) struct Index {
+pub struct Index {
     blocks: Vec<Block>,
     spool: Spool,
     /// The number of live keys.
@@ -205,11 +205,7 @@ impl Index {
     }
 
     /// The entries from the newest version of `key` at `revision` on, and the number of live keys before them.
-    pub(crate) fn seek(
-        &self,
-        key: &[u8],
-        revision: i64,
-    ) -> Result<(impl Iterator<Item = Result<IndexEntry>> + use<'_>, u64)> {
+    pub fn seek(&self, key: &[u8], revision: i64) -> Result<(impl Iterator<Item = Result<IndexEntry>> + use<'_>, u64)> {
         let precedes = |entry: &IndexEntry| (&entry.key[..], revision) < (key, entry.revision);
         let mut candidates = 0..self.blocks.len();
         while candidates.len() > 1 {

@@ -21,7 +21,7 @@ use std::ops::ControlFlow;
 
 /// What a command needs of each version.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Detail {
+pub enum Detail {
     Sizes,
     /// All but the value.
     Fields,
@@ -47,7 +47,7 @@ pub(super) fn digest_of(value: &[u8]) -> ValueDigest {
     [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
 }
 
-pub(crate) struct StoredKeys {
+pub struct StoredKeys {
     pub index: Index,
     pub revision: i64,
     pub compact_revision: i64,
@@ -212,7 +212,7 @@ impl StoredKeys {
         })
     }
 
-    pub(crate) fn pair(&self, entry: IndexEntry, has_value: bool) -> Result<KeyValue> {
+    pub fn pair(&self, entry: IndexEntry, has_value: bool) -> Result<KeyValue> {
         let value = match (entry.value, &self.file) {
             _ if !has_value || entry.is_deletion => Bytes::new(),
             (Some(value), _) => value,
@@ -236,7 +236,7 @@ impl StoredKeys {
     }
 
     /// Answers a request at this revision. A response in key order ends early, with `more`, after about `bytes_max`.
-    pub(crate) fn range(&self, request: &RangeRequest, bytes_max: usize) -> Result<RangeResponse> {
+    pub fn range(&self, request: &RangeRequest, bytes_max: usize) -> Result<RangeResponse> {
         let (entries, before) = self.index.seek(&request.key, i64::MAX)?;
         let before_end = match &request.range_end[..] {
             [] => self.index.seek(&[&request.key[..], b"\0"].concat(), i64::MAX)?.1,
@@ -315,12 +315,12 @@ impl StoredKeys {
     }
 
     /// Totals the space by prefix, as a running member does.
-    pub(crate) fn usage(&self, tally: KeyspaceUsageTotals) -> Result<UsageResponse> {
+    pub fn usage(&self, tally: KeyspaceUsageTotals) -> Result<UsageResponse> {
         self.usage_of(&|_| true, tally)
     }
 
     /// Like [`Self::usage`], but the keys that are not selected count only for the size of the whole store.
-    pub(crate) fn usage_of(&self, is_selected: KeyFilter, mut tally: KeyspaceUsageTotals) -> Result<UsageResponse> {
+    pub fn usage_of(&self, is_selected: KeyFilter, mut tally: KeyspaceUsageTotals) -> Result<UsageResponse> {
         let others = KeyspaceUsageTotals::new(&UsageRequest::default());
         let mut others = others.map_err(|error| Failure::error(error.to_string()))?;
         let _progress = Activity::timed("summing");

@@ -4,30 +4,33 @@
 //! by key it becomes a [`Keyspace`], behind which `stored` and `index` sort those versions. `stream` reads any of them
 //! in key order, and `merge` aligns two such streams. Nothing here writes to a source.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod backup;
 mod history;
 mod index;
 mod keyspace;
-pub(crate) mod limits;
+pub mod limits;
 mod merge;
 mod pattern;
 mod revert_command;
-pub(crate) mod revisions;
+pub mod revisions;
 mod scan;
 mod spool;
 mod stored;
 mod stream;
 
-pub(crate) use backup::{IdentityFlags, RestorePointFlags, TargetFlags, has_scheme, print_warnings};
-pub(crate) use keyspace::{Keyspace, Lookup, Version, current_member};
-pub(crate) use limits::PAGE_BYTES;
-pub(crate) use merge::{Merge, Merged, SortedKeys};
-pub(crate) use pattern::{Prefix, overlaps, prefix_to_delete};
-pub(crate) use revert_command::RevertCommand;
-pub(crate) use scan::{Child, Scan, level_end};
-pub(crate) use spool::Spool;
-pub(crate) use stored::{Detail, StoredKeys};
-pub(crate) use stream::{KeyState, KeyStream};
+pub use backup::{IdentityFlags, RestorePointFlags, TargetFlags, has_scheme, print_warnings};
+pub use keyspace::{Keyspace, Lookup, Version, current_member};
+pub use limits::PAGE_BYTES;
+pub use merge::{Merge, Merged, SortedKeys};
+pub use pattern::{Prefix, overlaps, prefix_to_delete};
+pub use revert_command::RevertCommand;
+pub use scan::{Child, Scan, level_end};
+pub use spool::Spool;
+pub use stored::{Detail, StoredKeys};
+pub use stream::{KeyState, KeyStream};
 
 use ringctl_data_files::data_file::{self, DataFile};
 use ringctl_data_files::input::is_standard_input;
@@ -45,10 +48,10 @@ use std::path::{Path, PathBuf};
 use stored::{KeyFilter, file_failure, is_in_range, revision_in};
 
 /// The call with which a member of ringd sums its keys by prefix.
-pub(crate) const USAGE: Method = Method::read("/ringdpb.Diagnostics/Usage").local();
+pub const USAGE: Method = Method::read("/ringdpb.Diagnostics/Usage").local();
 
 #[derive(clap::Args)]
-pub(crate) struct SourceFlags {
+pub struct SourceFlags {
     /// Read this snapshot, database file, stopped member's directory or continuous backup, instead of the cluster
     #[arg(long)]
     pub from: Option<String>,
@@ -56,14 +59,14 @@ pub(crate) struct SourceFlags {
     pub point: RestorePointFlags,
 }
 
-pub(crate) enum Source {
+pub enum Source {
     Cluster(Client),
     File(DataFile),
     Backup(SourceBackup),
 }
 
 /// The path that the name of a source stands for; `None` for a bucket.
-pub(crate) fn local_path(name: &str) -> Option<PathBuf> {
+pub fn local_path(name: &str) -> Option<PathBuf> {
     let text = name.trim_end_matches(['\r', '\n']);
     match text.split_once("://") {
         Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
@@ -85,12 +88,12 @@ impl SourceFlags {
         local_path(self.from.as_deref()?).filter(|path| data_file::is_data_file(path))
     }
 
-    pub(crate) fn is_file(&self) -> bool {
+    pub fn is_file(&self) -> bool {
         self.file().is_some()
     }
 
     /// Opens what `--from` names; `None` stands for the cluster.
-    pub(crate) fn open_stored(&self, invocation: &Invocation) -> Result<Option<Source>> {
+    pub fn open_stored(&self, invocation: &Invocation) -> Result<Option<Source>> {
         if let Some(url) = self.from.as_deref().filter(|_| !self.is_file()) {
             let backup = self.point.source(url)?;
             if let Some(Err(error)) = self.path().map(|path| path.metadata()) {
@@ -110,7 +113,7 @@ impl SourceFlags {
         self.file().map(|path| Source::file(&path, invocation)).transpose()
     }
 
-    pub(crate) async fn open(&self, invocation: &Invocation) -> Result<Source> {
+    pub async fn open(&self, invocation: &Invocation) -> Result<Source> {
         match self.open_stored(invocation)? {
             Some(source) => Ok(source),
             None => Ok(Source::Cluster(invocation.connect().await?.0)),
@@ -119,23 +122,18 @@ impl SourceFlags {
 }
 
 impl Source {
-    pub(crate) fn file(path: &Path, invocation: &Invocation) -> Result<Source> {
+    pub fn file(path: &Path, invocation: &Invocation) -> Result<Source> {
         let file = DataFile::open(path, invocation.globals.command_timeout);
         Ok(Source::File(file.map_err(file_failure)?))
     }
 
     /// Prepares reads of the keys in `range` at `point`.
-    pub(crate) async fn keyspace(self, point: RestorePoint, range: &RangeRequest, detail: Detail) -> Result<Keyspace> {
+    pub async fn keyspace(self, point: RestorePoint, range: &RangeRequest, detail: Detail) -> Result<Keyspace> {
         self.keyspace_of(point, &|key| is_in_range(range, key), detail).await
     }
 
     /// Like [`Self::keyspace`], for any selection of keys.
-    pub(crate) async fn keyspace_of(
-        self,
-        point: RestorePoint,
-        keys: KeyFilter<'_>,
-        detail: Detail,
-    ) -> Result<Keyspace> {
+    pub async fn keyspace_of(self, point: RestorePoint, keys: KeyFilter<'_>, detail: Detail) -> Result<Keyspace> {
         let stored = match self {
             Source::File(file) => StoredKeys::of_file(file, point, keys, detail)?,
             Source::Backup(backup) => StoredKeys::of_backup(&backup, point, keys, detail).await?,
@@ -151,7 +149,7 @@ impl Source {
     }
 
     /// Visits the versions of `keys` up to `point`, in revision order.
-    pub(crate) async fn read_history(
+    pub async fn read_history(
         &self,
         keys: &KeySelection,
         point: RestorePoint,
@@ -166,7 +164,7 @@ impl Source {
     }
 
     /// Returns the revision of `point`, the selected keys as they were then, and what a backup says about that state.
-    pub(crate) async fn read_keys(
+    pub async fn read_keys(
         &self,
         keys: &KeySelection,
         point: RestorePoint,

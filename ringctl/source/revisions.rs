@@ -23,7 +23,7 @@ fn count(key: &[u8], revision: i64, serializable: bool) -> RangeRequest {
 }
 
 /// The revisions that a source can read, and `revert` can go back to. A user may be allowed to read only `prefix`.
-pub(crate) async fn readable(keyspace: &Keyspace, prefix: &[u8]) -> Result<RangeInclusive<i64>> {
+pub async fn readable(keyspace: &Keyspace, prefix: &[u8]) -> Result<RangeInclusive<i64>> {
     let (client, serializable) = match keyspace {
         Keyspace::Cluster {
             client, serializable, ..
@@ -48,7 +48,7 @@ pub(crate) async fn readable(keyspace: &Keyspace, prefix: &[u8]) -> Result<Range
 
 /// The last deletion of a key that is absent at `revision`, or now if that is 0. After each call, this pauses for as
 /// long as the server took.
-pub(crate) async fn find_deletion(client: &Client, serializable: bool, key: &Bytes, revision: i64) -> Result<Lookup> {
+pub async fn find_deletion(client: &Client, serializable: bool, key: &Bytes, revision: i64) -> Result<Lookup> {
     let mut absent_since = match revision {
         0 => client.call(count(key, 0, serializable)).await?.revision(),
         given => given,

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 
 /// The first bytes stay in memory, so that a small source needs no temporary file.
 #[derive(Default)]
-pub(crate) struct Spool {
+pub struct Spool {
     memory: Vec<u8>,
     /// Has the bytes that follow those in memory.
     file: Option<File>,
@@ -18,7 +18,7 @@ pub(crate) struct Spool {
 
 impl Spool {
     /// Returns the offset of the bytes.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<u64> {
+    pub fn append(&mut self, bytes: &[u8]) -> Result<u64> {
         let offset = self.memory.len() as u64 + self.file_bytes;
         if self.file.is_none() && self.memory.len() + bytes.len() > SPOOL_MEMORY_BYTES_MAX {
             self.file = Some(temporary::file().map_err(|error| failure(error.0))?);
@@ -34,7 +34,7 @@ impl Spool {
     }
 
     /// Reads bytes that one call of [`Self::append`] has added.
-    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
+    pub fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let Some((file, offset)) = self.file.as_ref().zip(offset.checked_sub(self.memory.len() as u64)) else {
             return Ok(self.memory[offset as usize..][..length].to_vec());
         };

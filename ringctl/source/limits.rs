@@ -10,8 +10,8 @@ pub(super) const INDEXED_VALUE_BYTES_MAX: usize = 512;
 pub(super) const BLOCK_BYTES: usize = 16 << 10;
 /// The keys in one page of a scan, and the bytes that a page with values aims at.
 pub(super) const PAGE_KEYS: i64 = 500;
-pub(crate) const PAGE_BYTES: usize = 4 << 20;
+pub const PAGE_BYTES: usize = 4 << 20;
 /// A client that must bound its memory takes no larger response. A page that exceeds it is read again in parts.
-pub(crate) const RESPONSE_BYTES_MAX: i64 = 32 << 20;
+pub const RESPONSE_BYTES_MAX: i64 = 32 << 20;
 /// A scan narrows its range if the server had to count more keys than this for one page.
 pub(super) const COUNTED_KEYS_MAX: i64 = 20 * PAGE_KEYS;

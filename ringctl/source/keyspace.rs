@@ -7,7 +7,7 @@ use ringd_backup::Timestamp;
 use ringd_client::proto::{KeyValue, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
 
-pub(crate) enum Keyspace {
+pub enum Keyspace {
     Cluster {
         client: Client,
         /// 0 reads each page at the then current revision, so that no compaction ends a long scan.
@@ -19,14 +19,14 @@ pub(crate) enum Keyspace {
 }
 
 /// A put or a deletion of a key.
-pub(crate) struct Version {
+pub struct Version {
     pub pair: KeyValue,
     pub is_deletion: bool,
     pub time: Option<Timestamp>,
 }
 
 /// The last version of a key at a revision.
-pub(crate) enum Lookup {
+pub enum Lookup {
     Found(Version),
     /// A cluster also answers this for a deleted key.
     Absent,
@@ -35,14 +35,14 @@ pub(crate) enum Lookup {
 
 /// The seconds of a lease, as far as the source has them.
 #[derive(Default)]
-pub(crate) struct LeaseTimes {
+pub struct LeaseTimes {
     pub granted: Option<i64>,
     /// Negative if the lease has ended.
     pub remaining: Option<i64>,
 }
 
 /// A client of one member that has just served `probe`, a linearizable read. Its local calls give current results.
-pub(crate) async fn current_member(client: &Client, probe: &RangeRequest) -> Result<Client> {
+pub async fn current_member(client: &Client, probe: &RangeRequest) -> Result<Client> {
     let confirm = |endpoint: String| {
         Box::pin(async move {
             let member = client.with_endpoint(&endpoint)?;
@@ -55,7 +55,7 @@ pub(crate) async fn current_member(client: &Client, probe: &RangeRequest) -> Res
 
 impl Keyspace {
     /// The keys that a member has now, which may be outdated.
-    pub(crate) fn serializable(client: &Client) -> Keyspace {
+    pub fn serializable(client: &Client) -> Keyspace {
         Keyspace::Cluster {
             client: client.clone(),
             revision: 0,
@@ -64,7 +64,7 @@ impl Keyspace {
     }
 
     /// The current keys of a cluster, as a quorum confirms them.
-    pub(crate) fn latest(client: &Client) -> Keyspace {
+    pub fn latest(client: &Client) -> Keyspace {
         Keyspace::Cluster {
             client: client.clone(),
             revision: 0,
@@ -73,7 +73,7 @@ impl Keyspace {
     }
 
     /// The revision that is read; 0 for a cluster's current one.
-    pub(crate) fn revision(&self) -> i64 {
+    pub fn revision(&self) -> i64 {
         match self {
             Keyspace::Cluster { revision, .. } => *revision,
             Keyspace::Stored(stored) => stored.revision,
@@ -89,7 +89,7 @@ impl Keyspace {
         }
     }
 
-    pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         match self {
             Keyspace::Stored(stored) => stored.range(&request, usize::MAX),
             Keyspace::Cluster { client, .. } => Ok(client.call(self.pinned(request)).await?),
@@ -114,7 +114,7 @@ impl Keyspace {
     }
 
     /// Revision 0 is the latest.
-    pub(crate) async fn version_at(&self, key: &Bytes, revision: i64) -> Result<Lookup> {
+    pub async fn version_at(&self, key: &Bytes, revision: i64) -> Result<Lookup> {
         match self {
             Keyspace::Stored(stored) if (1..stored.compact_revision).contains(&revision) => Ok(Lookup::Compacted),
             Keyspace::Stored(stored) if revision > stored.revision => {
@@ -154,7 +154,7 @@ impl Keyspace {
         }
     }
 
-    pub(crate) async fn lease(&self, id: i64) -> Result<LeaseTimes> {
+    pub async fn lease(&self, id: i64) -> Result<LeaseTimes> {
         match self {
             Keyspace::Stored(stored) => {
                 let granted = stored

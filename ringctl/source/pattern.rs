@@ -12,13 +12,13 @@ use ringd_client::proto::RangeRequest;
 use ringd_client::{Bytes, Client, Reason};
 use ringd_config::input::PrefixPattern;
 
-pub(crate) enum Prefix {
+pub enum Prefix {
     Literal(Bytes),
     Pattern(PrefixPattern),
 }
 
 impl Prefix {
-    pub(crate) async fn resolve(text: &Bytes, keyspace: &Keyspace) -> Result<Prefix> {
+    pub async fn resolve(text: &Bytes, keyspace: &Keyspace) -> Result<Prefix> {
         if !text.contains(&b'*') || is_literal(text, keyspace).await? {
             return Ok(Prefix::Literal(text.clone()));
         }
@@ -28,7 +28,7 @@ impl Prefix {
     }
 
     /// The bytes with which every selected key begins.
-    pub(crate) fn head(&self) -> Bytes {
+    pub fn head(&self) -> Bytes {
         match self {
             Prefix::Literal(prefix) => prefix.clone(),
             Prefix::Pattern(pattern) => Bytes::copy_from_slice(pattern.head()),
@@ -36,7 +36,7 @@ impl Prefix {
     }
 
     /// The range that has the keys of `text`, whichever it turns out to mean.
-    pub(crate) fn covering(text: &[u8]) -> RangeRequest {
+    pub fn covering(text: &[u8]) -> RangeRequest {
         let before_star = text.split(|byte| *byte == b'*').next().unwrap_or_default();
         RangeRequest::prefix(before_star.strip_suffix(b"\\").unwrap_or(before_star))
     }
@@ -44,7 +44,7 @@ impl Prefix {
 
 /// The prefix of a command that deletes. It refuses wildcards, because a script that names a literal star would
 /// otherwise delete other keys once its own are gone.
-pub(crate) async fn prefix_to_delete(text: &Bytes, client: &Client) -> Result<Bytes> {
+pub async fn prefix_to_delete(text: &Bytes, client: &Client) -> Result<Bytes> {
     if !text.contains(&b'*') || is_literal(text, &Keyspace::latest(client)).await? {
         return Ok(text.clone());
     }
@@ -102,7 +102,7 @@ pub(super) fn matched<'k>(pattern: &PrefixPattern, key: &'k [u8]) -> Option<&'k 
 
 /// Whether a key can both match `pattern` and start with `prefix`. No `*` crosses a level, so the two are compared
 /// level by level. `is_any` tells the levels of `prefix` that stand for every name, as a quota's `*` does.
-pub(crate) fn overlaps(pattern: &[u8], prefix: &[u8], is_any: impl Fn(&[u8]) -> bool) -> bool {
+pub fn overlaps(pattern: &[u8], prefix: &[u8], is_any: impl Fn(&[u8]) -> bool) -> bool {
     let is_slash = |byte: &u8| *byte == b'/';
     let mut levels = pattern.split_inclusive(is_slash).zip(prefix.split_inclusive(is_slash));
     levels.all(|(wanted, level)| {

@@ -1,20 +1,20 @@
 //! The `revert` commands that the page and the hints print.
 
-use crate::source::SourceFlags;
+use crate::SourceFlags;
 use ringctl_online::shell;
 use ringctl_online::target::{Target, path_flag};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 #[derive(Clone)]
-pub(crate) struct RevertCommand {
+pub struct RevertCommand {
     pub target: Target,
     /// The flags that name the source of the earlier state.
     source: String,
 }
 
 impl RevertCommand {
-    pub(crate) fn new(target: Target, flags: &SourceFlags) -> RevertCommand {
+    pub fn new(target: Target, flags: &SourceFlags) -> RevertCommand {
         let mut source = match (flags.from.as_deref(), flags.path()) {
             (None, _) => String::new(),
             (Some(_), Some(path)) => path_flag("from", &path),
@@ -29,13 +29,13 @@ impl RevertCommand {
         RevertCommand { target, source }
     }
 
-    pub(crate) fn from_file(target: Target, path: &Path) -> RevertCommand {
+    pub fn from_file(target: Target, path: &Path) -> RevertCommand {
         let source = path_flag("from", path);
         RevertCommand { target, source }
     }
 
     /// Returns `None` for a key with a zero byte, which no command line can hold.
-    pub(crate) fn of_key(&self, key: &[u8], revision: i64, has_lease: bool) -> Option<String> {
+    pub fn of_key(&self, key: &[u8], revision: i64, has_lease: bool) -> Option<String> {
         let leases = if has_lease {
             " --include-leased --detach-expired"
         } else {
@@ -45,7 +45,7 @@ impl RevertCommand {
     }
 
     /// Like [`Self::of_key`]. A star in `prefix` stands for itself.
-    pub(crate) fn of_prefix(&self, prefix: &[u8], revision: i64) -> Option<String> {
+    pub fn of_prefix(&self, prefix: &[u8], revision: i64) -> Option<String> {
         let pattern = if prefix.is_empty() {
             b"*".to_vec()
         } else {

@@ -15,7 +15,7 @@ use ringd_client::proto::{KeyValue, RangeRequest};
 use std::collections::VecDeque;
 
 /// A key at the revision of its source.
-pub(crate) struct KeyState<'a> {
+pub struct KeyState<'a> {
     /// Has no value if it is from a file or a backup; see [`Self::value`].
     pub pair: KeyValue,
     pub digest: ValueDigest,
@@ -24,7 +24,7 @@ pub(crate) struct KeyState<'a> {
 }
 
 impl KeyState<'_> {
-    pub(crate) fn of(pair: KeyValue) -> KeyState<'static> {
+    pub fn of(pair: KeyValue) -> KeyState<'static> {
         KeyState {
             digest: digest_of(&pair.value),
             value_bytes: pair.value.len() as u64,
@@ -34,7 +34,7 @@ impl KeyState<'_> {
     }
 
     /// For a backup, this needs an index that has kept the values.
-    pub(crate) fn value(&self) -> Result<Bytes> {
+    pub fn value(&self) -> Result<Bytes> {
         match &self.stored {
             Some((stored, entry)) => Ok(stored.pair(entry.clone(), true)?.value),
             None => Ok(self.pair.value.clone()),
@@ -42,7 +42,7 @@ impl KeyState<'_> {
     }
 }
 
-pub(crate) struct KeyStream<'a>(Origin<'a>);
+pub struct KeyStream<'a>(Origin<'a>);
 
 enum Origin<'a> {
     Stored(&'a StoredKeys, Entries<'a>),
@@ -62,7 +62,7 @@ struct ClusterKeys<'a> {
 
 impl<'a> KeyStream<'a> {
     /// A cluster must have a fixed revision, and an index must have digests.
-    pub(crate) fn new(keyspace: &'a Keyspace, selection: &'a KeySelection) -> KeyStream<'a> {
+    pub fn new(keyspace: &'a Keyspace, selection: &'a KeySelection) -> KeyStream<'a> {
         if let Keyspace::Stored(stored) = keyspace {
             return KeyStream(Origin::Stored(stored, stored.index.entries()));
         }

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
-pub(crate) struct TargetFlags {
+pub struct TargetFlags {
     /// URL of an S3-compatible server, instead of AWS_ENDPOINT_URL or AWS
     #[arg(long)]
     s3_endpoint: Option<String>,
@@ -24,7 +24,7 @@ pub(crate) struct TargetFlags {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct IdentityFlags {
+pub struct IdentityFlags {
     /// File with the age private key of an encrypted backup; can be repeated
     #[arg(long)]
     identity: Vec<PathBuf>,
@@ -32,7 +32,7 @@ pub(crate) struct IdentityFlags {
 
 /// The flags that select the revision or time to restore from a backup.
 #[derive(clap::Args)]
-pub(crate) struct RestorePointFlags {
+pub struct RestorePointFlags {
     /// The revision to go back to
     #[arg(long)]
     to_revision: Option<i64>,
@@ -49,7 +49,7 @@ pub(crate) struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    pub(crate) fn options(&self, url: &str) -> BucketOptions {
+    pub fn options(&self, url: &str) -> BucketOptions {
         BucketOptions {
             s3_endpoint: self.s3_endpoint.clone(),
             s3_versions: self.s3_versions && has_scheme(url, "s3:"),
@@ -58,14 +58,14 @@ impl TargetFlags {
         }
     }
 
-    pub(crate) fn open(&self, url: &str) -> Result<BackupTarget> {
+    pub fn open(&self, url: &str) -> Result<BackupTarget> {
         if self.s3_versions && !has_scheme(url, "s3:") {
             return Err(Failure::bad_arguments("--s3-versions needs an s3:// URL"));
         }
         Ok(BackupTarget::open(url, &self.options(url))?)
     }
 
-    pub(crate) fn open_for_writing(&self, url: &str) -> Result<BackupTarget> {
+    pub fn open_for_writing(&self, url: &str) -> Result<BackupTarget> {
         if self.s3_versions {
             return Err(Failure::bad_arguments(
                 "--s3-versions is only for commands that read a backup",
@@ -76,17 +76,17 @@ impl TargetFlags {
 }
 
 impl IdentityFlags {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.identity.is_empty()
     }
 
-    pub(crate) fn load(&self) -> Result<Identities> {
+    pub fn load(&self) -> Result<Identities> {
         Ok(Identities::load(&self.identity)?)
     }
 }
 
 impl RestorePointFlags {
-    pub(crate) fn parse(&self) -> Result<RestorePoint> {
+    pub fn parse(&self) -> Result<RestorePoint> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Ok(RestorePoint::Latest),
             (Some(revision @ 1..), None) => Ok(RestorePoint::Revision(revision)),
@@ -114,7 +114,7 @@ impl RestorePointFlags {
         identities.chain(timeline).chain(endpoint).chain(switches).collect()
     }
 
-    pub(crate) fn source(&self, url: &str) -> Result<SourceBackup> {
+    pub fn source(&self, url: &str) -> Result<SourceBackup> {
         Ok(SourceBackup {
             target: self.target.open(url)?,
             identities: self.identities.load()?,
@@ -123,11 +123,11 @@ impl RestorePointFlags {
     }
 }
 
-pub(crate) fn has_scheme(url: &str, scheme: &str) -> bool {
+pub fn has_scheme(url: &str, scheme: &str) -> bool {
     url.trim_start().to_ascii_lowercase().starts_with(scheme)
 }
 
-pub(crate) fn print_warnings(restored: &RestoreOutcome) {
+pub fn print_warnings(restored: &RestoreOutcome) {
     for warning in &restored.warnings {
         stderr_line!("Warning: {warning}");
     }

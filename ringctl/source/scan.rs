@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 /// The keys in the first page with values, whose sizes are not known yet.
 const FIRST_PAGE_KEYS: i64 = 8;
 
-pub(crate) struct Scan<'a> {
+pub struct Scan<'a> {
     keyspace: &'a Keyspace,
     prefix: Bytes,
     /// The first key that may be unread; `None` at the end.
@@ -32,7 +32,7 @@ pub(crate) struct Scan<'a> {
 }
 
 /// A key or a prefix directly below the prefix of a scan.
-pub(crate) struct Child {
+pub struct Child {
     /// The whole key or prefix.
     pub name: Bytes,
     /// The number of keys that a prefix has; `None` for a key.
@@ -44,7 +44,7 @@ pub(crate) struct Child {
 
 /// The length of the prefix of `key` that is one level below `prefix`; `None` for a key directly in `prefix`. As in
 /// `usage`, a separator at the very beginning is no level.
-pub(crate) fn level_end(key: &[u8], prefix: &[u8], separator: u8) -> Option<usize> {
+pub fn level_end(key: &[u8], prefix: &[u8], separator: u8) -> Option<usize> {
     let at = (prefix.len().max(1)..key.len()).find(|at| key[*at] == separator)?;
     Some(at + 1)
 }
@@ -90,7 +90,7 @@ impl ValuePages {
 
 impl<'a> Scan<'a> {
     /// Starts at the beginning of `prefix`, or continues at the position of an earlier scan.
-    pub(crate) fn new(keyspace: &'a Keyspace, prefix: Bytes, position: Option<Bytes>) -> Scan<'a> {
+    pub fn new(keyspace: &'a Keyspace, prefix: Bytes, position: Option<Bytes>) -> Scan<'a> {
         let position = position.unwrap_or_else(|| prefix.clone());
         Scan {
             keyspace,
@@ -140,12 +140,12 @@ impl<'a> Scan<'a> {
     }
 
     /// The next keys, without their values. There may be none although the scan has not ended.
-    pub(crate) async fn keys(&mut self) -> Result<Vec<KeyValue>> {
+    pub async fn keys(&mut self) -> Result<Vec<KeyValue>> {
         self.read(PAGE_KEYS, true).await
     }
 
     /// Like [`Self::keys`], but returns the prefixes that match `pattern`, each once.
-    pub(crate) async fn matches(&mut self, pattern: &PrefixPattern) -> Result<Vec<Bytes>> {
+    pub async fn matches(&mut self, pattern: &PrefixPattern) -> Result<Vec<Bytes>> {
         let page = self.keys().await?;
         let matches = page.iter().filter_map(|pair| matched(pattern, &pair.key));
         let mut matches = Vec::from_iter(matches.map(Bytes::copy_from_slice));
@@ -159,7 +159,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Like [`Self::keys`], for one level. The keys of a large prefix are only counted.
-    pub(crate) async fn children(&mut self, separator: u8) -> Result<Vec<Child>> {
+    pub async fn children(&mut self, separator: u8) -> Result<Vec<Child>> {
         let mut children = Vec::<Child>::new();
         let is_first_page = self.position.as_ref() == Some(&self.prefix);
         let page = self.keys().await?;
@@ -207,7 +207,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Adds the next keys to `tally`, for a server that reports no sizes. Returns the numbers of keys and bytes.
-    pub(crate) async fn measure(&mut self, tally: &mut KeyspaceUsageTotals) -> Result<(usize, usize)> {
+    pub async fn measure(&mut self, tally: &mut KeyspaceUsageTotals) -> Result<(usize, usize)> {
         let began = Instant::now();
         let page = self.read(self.values.limit, false).await?;
         let bytes = self.values.adapt_and_pause(&page, began).await;
