@@ -69,7 +69,7 @@ fn unknown_names(root: &clap::Command, text: &str) -> Vec<String> {
         .filter_map(|rest| rest.split(['.', ' ']).next());
     unknown.extend(
         skipped
-            .filter(|check| !crate::doctor::check_names().contains(check))
+            .filter(|check| !ringctl_doctor::check_names().contains(check))
             .map(String::from),
     );
     unknown
@@ -78,7 +78,7 @@ fn unknown_names(root: &clap::Command, text: &str) -> Vec<String> {
 #[test]
 fn advice_names_only_commands_flags_and_checks_that_exist() {
     let root = crate::dispatch::command_tree(Program::Ringctl);
-    let texts = texts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/doctor"));
+    let texts = texts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("doctor"));
     assert!(texts.iter().any(|text| text.contains("`ringctl alarm disarm NOSPACE`")));
     let unknown = Vec::from_iter(texts.iter().flat_map(|text| unknown_names(&root, text)));
     assert!(unknown.is_empty(), "{unknown:?}");

@@ -11,7 +11,6 @@
 
 mod commands;
 mod dispatch;
-mod doctor;
 #[cfg(test)]
 mod doctor_advice;
 mod replay;

@@ -3,7 +3,7 @@
 use crate::sources::{RustSourceFile, assert_none, list, read, rust_files};
 use std::collections::BTreeSet;
 
-const CHECKS: &str = "ringctl/src/doctor/checks";
+const CHECKS: &str = "ringctl/doctor/checks";
 
 /// The variants of an enum, or the rows of a macro that defines one, between `start` and the next unindented brace.
 fn variants(path: &str, start: &str) -> Vec<String> {
@@ -78,7 +78,7 @@ fn everything_that_can_go_wrong_has_a_finding_or_a_reason() {
 fn metrics_that_the_doctor_reads_exist() {
     let page = read("docs/reference/metrics.md");
     let mut problems = Vec::new();
-    let mut sources = rust_files(&["ringctl/src/doctor"]);
+    let mut sources = rust_files(&["ringctl/doctor"]);
     let scrape = "ringctl/online/metrics.rs";
     sources.push(RustSourceFile::new(scrape, &read(scrape)));
     for source in sources {

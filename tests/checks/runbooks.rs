@@ -63,7 +63,7 @@ fn index_leads_from_every_alert_to_its_runbook() {
 #[test]
 fn index_leads_from_every_finding_to_its_runbook() {
     let mut count = 0;
-    for source in rust_files(&["ringctl/src/doctor/checks"]) {
+    for source in rust_files(&["ringctl/doctor/checks"]) {
         let mut page = "";
         for rest in source.text.split("= Condition {").skip(1) {
             let summary = between(rest, "summary: \"", "\"").expect("a summary");

@@ -2,7 +2,7 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
-use crate::{doctor, replay, trial, ui};
+use crate::{replay, trial, ui};
 use ringctl_online::failure::Result;
 use ringctl_online::invocation::Invocation;
 
@@ -17,7 +17,7 @@ pub(crate) enum RingdOnlyCommand {
     ///
     /// Works on ringd and etcd, and changes no data. Exits with 1 if it has findings, and otherwise with 2 if a check
     /// could not run.
-    Doctor(doctor::Doctor),
+    Doctor(ringctl_doctor::Doctor),
     /// Shows what fills the database, by key prefix
     ///
     /// Reads a running member, or what --from names. A running etcd reports no sizes, so its values are read, with
@@ -104,7 +104,7 @@ pub(crate) enum RingdOnlyCommand {
 impl RingdOnlyCommand {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
         match self {
-            RingdOnlyCommand::Status => doctor::status(invocation).await,
+            RingdOnlyCommand::Status => ringctl_doctor::status(invocation).await,
             RingdOnlyCommand::Doctor(command) => command.run(invocation).await,
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,

@@ -14,10 +14,10 @@ mod server;
 mod space;
 mod versions;
 
-use crate::doctor::ExaminationFlags;
 use changes::Against;
 use overview::Overview;
 use ringctl_data_files::input;
+use ringctl_doctor::ExaminationFlags;
 use ringctl_online::failure::{Failure, Result, exit};
 use ringctl_online::invocation::Invocation;
 use ringctl_online::target::Target;

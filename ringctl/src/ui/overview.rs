@@ -1,6 +1,6 @@
 //! The parts of the overview, each as HTML by the name of its place on the page.
 
-use crate::doctor::{Dashboard, ExaminationFlags, stored_page};
+use ringctl_doctor::{Dashboard, ExaminationFlags, stored_page};
 use ringctl_online::connect::Connector;
 use ringctl_online::failure::{Failure, Result};
 use ringctl_output::table::size;

@@ -1,8 +1,8 @@
 //! Certificates that expire, and ports that admit anybody.
 
 use super::outcome::Outcome;
-use crate::doctor::examination::Examination;
-use crate::doctor::report::{Condition, Severity};
+use crate::examination::Examination;
+use crate::report::{Condition, Severity};
 use ringctl_online::metrics::now;
 
 const EXPIRING: Condition = Condition {

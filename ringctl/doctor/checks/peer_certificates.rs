@@ -4,10 +4,10 @@
 //! of the CAs that it trusts.
 
 use super::outcome::{Outcome, Verdict};
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::handshake::{Certificate, Handshake};
-use crate::doctor::probe::{Fact, Unknown};
-use crate::doctor::report::{Condition, Severity};
+use crate::examination::{Examination, Observation};
+use crate::handshake::{Certificate, Handshake};
+use crate::probe::{Fact, Unknown};
+use crate::report::{Condition, Severity};
 use ringd_config::values::{NetAddress, uses_tls};
 
 const REJECTED: Condition = Condition {

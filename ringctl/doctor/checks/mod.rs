@@ -55,7 +55,7 @@ const CHECKS: [(&str, Check); 31] = [
     ("flows", availability::flows),
 ];
 
-pub(crate) fn names() -> Vec<&'static str> {
+pub fn names() -> Vec<&'static str> {
     CHECKS.iter().map(|(name, _)| *name).collect()
 }
 

@@ -8,7 +8,7 @@ use ringd_config::input;
 use std::time::Duration;
 
 #[derive(clap::Args)]
-pub(crate) struct ExaminationFlags {
+pub struct ExaminationFlags {
     /// Comma-separated --listen-metrics addresses of `replicate` and `backup run`
     #[arg(long)]
     copy_urls: Vec<String>,

@@ -2,9 +2,9 @@
 
 use super::outcome::Outcome;
 use super::security::judge_expiry;
-use crate::doctor::examination::Examination;
-use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::{clean, seconds};
+use crate::examination::Examination;
+use crate::report::{Condition, Severity};
+use crate::text::{clean, seconds};
 use ringctl_output::text::counted;
 use ringd_proto::ringdpb::RefusedClient;
 use std::time::Duration;

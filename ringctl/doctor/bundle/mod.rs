@@ -5,7 +5,7 @@ mod live;
 mod page;
 mod space;
 
-pub(crate) use live::{Dashboard, stored_page};
+pub use live::{Dashboard, stored_page};
 pub(crate) use space::Space;
 
 use super::examination::Examination;

@@ -1,10 +1,10 @@
 //! The space by prefix, and with it which parts of keys a bundle may name.
 
-use crate::doctor::cluster_probe::ClusterProbe;
-use crate::doctor::examination::Examination;
-use crate::doctor::limits::{NAMED_PREFIX_BYTES_MIN, NAMED_PREFIX_KEYS_MIN, PREFIX_DEPTH, SPACE_READ_BYTES_MAX};
-use crate::doctor::probe::{Fact, Probe, Unknown, by};
-use crate::doctor::text::clean;
+use crate::cluster_probe::ClusterProbe;
+use crate::examination::Examination;
+use crate::limits::{NAMED_PREFIX_BYTES_MIN, NAMED_PREFIX_KEYS_MIN, PREFIX_DEPTH, SPACE_READ_BYTES_MAX};
+use crate::probe::{Fact, Probe, Unknown, by};
+use crate::text::clean;
 use futures_util::TryFutureExt;
 use ringctl_source::USAGE;
 use ringctl_source::{Keyspace, Scan};

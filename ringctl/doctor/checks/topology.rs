@@ -1,9 +1,9 @@
 //! Whether the members form one cluster, reach each other, and would again after a restart.
 
 use super::outcome::{Outcome, Verdict};
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::probe::Unknown;
-use crate::doctor::report::{Condition, Severity};
+use crate::examination::{Examination, Observation};
+use crate::probe::Unknown;
+use crate::report::{Condition, Severity};
 use ringctl_online::metrics::ACTIVE_PEERS;
 use ringd_config::{input, values};
 use std::collections::BTreeSet;

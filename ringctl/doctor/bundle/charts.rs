@@ -1,6 +1,6 @@
 //! The page's charts, as HTML and SVG without scripts. They escape every text that they are given.
 
-use crate::doctor::limits::CHART_BARS_MAX;
+use crate::limits::CHART_BARS_MAX;
 use ringctl_output::html::{colour, escape, figure};
 
 pub(crate) struct Bar {

@@ -1,13 +1,13 @@
 //! Whether the data is the same everywhere, and has space to grow.
 
 use super::outcome::{Outcome, Verdict};
-use crate::doctor::cluster_probe::Member;
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::headroom::Usage;
-use crate::doctor::limits::{HISTORY_QUOTA_SHARE, LIMIT_SHARE};
-use crate::doctor::probe::{Fact, Probe, Unknown};
-use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::bytes;
+use crate::cluster_probe::Member;
+use crate::examination::{Examination, Observation};
+use crate::headroom::Usage;
+use crate::limits::{HISTORY_QUOTA_SHARE, LIMIT_SHARE};
+use crate::probe::{Fact, Probe, Unknown};
+use crate::report::{Condition, Severity};
+use crate::text::bytes;
 use ringctl_output::text::counted;
 use ringd_backup::server_errors::StatusError;
 

@@ -1,9 +1,9 @@
 //! The cluster's role, and whether its standby clusters and continuous backups are current.
 
 use super::outcome::Outcome;
-use crate::doctor::examination::Examination;
-use crate::doctor::probe::{Fact, Unknown};
-use crate::doctor::report::{Condition, Severity};
+use crate::examination::Examination;
+use crate::probe::{Fact, Unknown};
+use crate::report::{Condition, Severity};
 use ringctl_online::metrics::Scrape;
 use ringd_state_machine::state_table::ClusterRole;
 

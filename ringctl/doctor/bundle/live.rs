@@ -3,16 +3,16 @@
 use super::charts::{Bar, Line, bars, lines};
 use super::page;
 use super::space::Space;
-use crate::doctor::checks;
-use crate::doctor::cluster_probe::ClusterProbe;
-use crate::doctor::examination::{Examination, Plan};
-use crate::doctor::flags::ExaminationFlags;
-use crate::doctor::health::{Level, Situation};
-use crate::doctor::limits::{PREFIX_DEPTH, SPACE_TIMEOUT, STATUS_TIMEOUT};
-use crate::doctor::overview::Overview;
-use crate::doctor::probe::{Access, Probe, by};
-use crate::doctor::report::Condition;
-use crate::doctor::text::{bytes, seconds};
+use crate::checks;
+use crate::cluster_probe::ClusterProbe;
+use crate::examination::{Examination, Plan};
+use crate::flags::ExaminationFlags;
+use crate::health::{Level, Situation};
+use crate::limits::{PREFIX_DEPTH, SPACE_TIMEOUT, STATUS_TIMEOUT};
+use crate::overview::Overview;
+use crate::probe::{Access, Probe, by};
+use crate::report::Condition;
+use crate::text::{bytes, seconds};
 use futures_util::future::join_all;
 use ringctl_online::connect::Connector;
 use ringctl_online::failure::{Failure, FailureKind, Result, exit};
@@ -125,7 +125,7 @@ struct Examined {
     conditions: Vec<Condition>,
 }
 
-pub(crate) struct Dashboard {
+pub struct Dashboard {
     access: Access,
     skipped: Vec<&'static str>,
     expiry_warning: Duration,
@@ -139,7 +139,7 @@ pub(crate) struct Dashboard {
 }
 
 impl Dashboard {
-    pub(crate) fn new(
+    pub fn new(
         connector: Connector,
         flags: &ExaminationFlags,
         explicit_timeout: Option<Duration>,
@@ -195,7 +195,7 @@ impl Dashboard {
     }
 
     /// Why a call may have timed out, which its own error does not say.
-    pub(crate) async fn obstacles(&self) -> Result<Vec<String>> {
+    pub async fn obstacles(&self) -> Result<Vec<String>> {
         let cluster_probe = self.cluster_probe(CLUSTER_PROBE_AGE_MAX).await?;
         let members = cluster_probe.members.iter();
         let problems = members.filter_map(|member| Some(format!("{}: {}", member.name(), member.problem()?)));
@@ -235,7 +235,7 @@ impl Dashboard {
         self.methods.replace(page::calls_by_method(windows));
     }
 
-    pub(crate) async fn members(&self) -> Result<Value> {
+    pub async fn members(&self) -> Result<Value> {
         let cluster_probe = self.cluster_probe(Duration::ZERO).await?;
         let overview = Overview::new(&cluster_probe);
         let situation = Situation::of(&cluster_probe);
@@ -267,7 +267,7 @@ impl Dashboard {
     }
 
     /// The busiest prefixes and clients. etcd would send every written value for that, so it needs `is_asked`.
-    pub(crate) async fn load(&self, is_asked: bool) -> Result<Value> {
+    pub async fn load(&self, is_asked: bool) -> Result<Value> {
         let cluster_probe = self.cluster_probe(CLUSTER_PROBE_AGE_MAX).await?;
         if let Some(probe) = cluster_probe
             .best()
@@ -307,7 +307,7 @@ impl Dashboard {
     }
 
     /// Examines the members anew for each request, because a kept result could be a stale pass.
-    pub(crate) async fn findings(&self) -> Result<Value> {
+    pub async fn findings(&self) -> Result<Value> {
         let globals = &self.access.connector.globals;
         let plan = Plan {
             duration: OBSERVATION,
@@ -334,7 +334,7 @@ impl Dashboard {
     }
 
     /// The values of an etcd are read only with `is_asked`.
-    pub(crate) async fn space(&self, is_asked: bool) -> Result<String> {
+    pub async fn space(&self, is_asked: bool) -> Result<String> {
         let cluster_probe = self.cluster_probe(CLUSTER_PROBE_AGE_MAX).await?;
         if !is_asked && Space::needs_scan(&cluster_probe) {
             let note = "etcd reports no sizes. Measuring them reads every value, with pauses.";
@@ -389,7 +389,7 @@ async fn writes_by_prefix(probe: &Probe) -> String {
 }
 
 /// The overview of a file or a backup.
-pub(crate) fn stored_page(facts: Vec<(&str, String)>, usage: UsageResponse) -> String {
+pub fn stored_page(facts: Vec<(&str, String)>, usage: UsageResponse) -> String {
     let ranking = |title, note, keys: &[KeyUsage], figure: fn(&KeyUsage) -> (f64, String)| {
         let bar = |key: &KeyUsage| {
             let (length, label) = figure(key);

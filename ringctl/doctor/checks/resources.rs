@@ -1,11 +1,11 @@
 //! Whether a member is about to run out of disk space, memory or file descriptors.
 
 use super::outcome::Outcome;
-use crate::doctor::examination::Examination;
-use crate::doctor::headroom::Usage;
-use crate::doctor::limits::LIMIT_SHARE;
-use crate::doctor::probe::Unknown;
-use crate::doctor::report::{Condition, Severity};
+use crate::examination::Examination;
+use crate::headroom::Usage;
+use crate::limits::LIMIT_SHARE;
+use crate::probe::Unknown;
+use crate::report::{Condition, Severity};
 use ringd_backup::server_errors::StatusError;
 
 /// The part of a disk whose use is a finding although the rest exceeds the quota.

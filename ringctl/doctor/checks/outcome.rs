@@ -1,8 +1,8 @@
 //! What one check has found, and what it could not examine.
 
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::probe::{Fact, Unknown};
-use crate::doctor::report::Condition;
+use crate::examination::{Examination, Observation};
+use crate::probe::{Fact, Unknown};
+use crate::report::Condition;
 
 /// The evidence against a member, if there is any.
 pub(crate) type Verdict = Fact<Option<String>>;

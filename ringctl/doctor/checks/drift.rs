@@ -1,9 +1,9 @@
 //! Voters whose settings differ, so that a client's experience depends on its member, or on who leads.
 
 use super::outcome::Outcome;
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::bytes;
+use crate::examination::{Examination, Observation};
+use crate::report::{Condition, Severity};
+use crate::text::bytes;
 use ringd_config::flags::{self, FlagSupportLevel, FlagType};
 use ringd_config::{input, values};
 use std::collections::{BTreeMap, BTreeSet};

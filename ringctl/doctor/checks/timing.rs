@@ -1,11 +1,11 @@
 //! Writes, CPUs, disks and links against what the manual asks of them, and the clocks against each other.
 
 use super::outcome::{Outcome, Verdict};
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::probe::{Fact, Unknown};
-use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::seconds;
-use crate::doctor::write_time::{MemberTimes, WriteTime};
+use crate::examination::{Examination, Observation};
+use crate::probe::{Fact, Unknown};
+use crate::report::{Condition, Severity};
+use crate::text::seconds;
+use crate::write_time::{MemberTimes, WriteTime};
 use ringctl_online::metrics::{PEER_ROUND_TRIPS, WAL_SYNCS};
 
 /// What `docs/start/install.md` allows a sync and a round trip between members.

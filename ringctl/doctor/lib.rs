@@ -1,6 +1,9 @@
 //! `status` and `doctor`. A `cluster_probe` is the members' state now, and `overview` prints it. An `examination`
 //! observes them for some seconds, `checks` turn that into a `report`, and `bundle` archives all of it.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod bundle;
 mod checks;
 mod cluster_probe;
@@ -24,9 +27,9 @@ mod settings;
 mod text;
 mod write_time;
 
-pub(crate) use bundle::{Dashboard, stored_page};
-pub(crate) use checks::names as check_names;
-pub(crate) use flags::ExaminationFlags;
+pub use bundle::{Dashboard, stored_page};
+pub use checks::names as check_names;
+pub use flags::ExaminationFlags;
 
 use bundle::{Bundle, Space};
 use cluster_probe::ClusterProbe;
@@ -43,7 +46,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) async fn status(invocation: &Invocation) -> Result {
+pub async fn status(invocation: &Invocation) -> Result {
     invocation.operands.exactly::<0>("status takes no arguments")?;
     let is_json = invocation.is_json()?;
     let access = Access::new(invocation.connector()?.0, Vec::new())?;
@@ -66,7 +69,7 @@ pub(crate) async fn status(invocation: &Invocation) -> Result {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct Doctor {
+pub struct Doctor {
     /// Also write a .tar.gz archive for a bug report, without values or credentials
     #[arg(long)]
     bundle: Option<PathBuf>,
@@ -84,7 +87,7 @@ pub(crate) struct Doctor {
 }
 
 impl Doctor {
-    pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         invocation.operands.exactly::<0>("doctor takes no arguments")?;
         let is_json = invocation.is_json()?;
         let skipped = self.examination.skipped()?;

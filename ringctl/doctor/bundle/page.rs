@@ -2,12 +2,12 @@
 
 use super::charts::{Bar, Line, bars, lines};
 use super::space::Space;
-use crate::doctor::cluster_probe::ClusterProbe;
-use crate::doctor::cure;
-use crate::doctor::examination::{Examination, Observation};
-use crate::doctor::overview::{MemberOverview, Overview};
-use crate::doctor::report::{HIDDEN_TITLE, Report};
-use crate::doctor::text::{bytes, seconds};
+use crate::cluster_probe::ClusterProbe;
+use crate::cure;
+use crate::examination::{Examination, Observation};
+use crate::overview::{MemberOverview, Overview};
+use crate::report::{HIDDEN_TITLE, Report};
+use crate::text::{bytes, seconds};
 use ringctl_online::load::{LoadReport, SortOrder, rate};
 use ringctl_online::metrics::{Scrape, WAL_SYNCS, now};
 use ringctl_output::html::{colour, document, escape};

@@ -1,11 +1,11 @@
 //! Whether the cluster serves its clients, and will after another failure.
 
 use super::outcome::Outcome;
-use crate::doctor::cluster_probe::State;
-use crate::doctor::examination::Examination;
-use crate::doctor::probe::{Probe, Unknown};
-use crate::doctor::report::{Condition, Severity};
-use crate::doctor::text::seconds;
+use crate::cluster_probe::State;
+use crate::examination::Examination;
+use crate::probe::{Probe, Unknown};
+use crate::report::{Condition, Severity};
+use crate::text::seconds;
 use ringctl_output::text::counted;
 use ringd_keys::printable;
 use ringd_log_core::limits::LEADER_CHANGES_WINDOW;
