@@ -15,7 +15,6 @@ mod dispatch;
 mod doctor_advice;
 mod replay;
 mod trial;
-mod ui;
 
 use ringctl_online::program::Program;
 use std::ffi::OsString;

@@ -2,7 +2,7 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
-use crate::{replay, trial, ui};
+use crate::{replay, trial};
 use ringctl_online::failure::Result;
 use ringctl_online::invocation::Invocation;
 
@@ -29,7 +29,7 @@ pub(crate) enum RingdOnlyCommand {
     /// Serves a read-only page for a cluster, a snapshot or a backup
     ///
     /// Listens on 127.0.0.1, and prints an address with a random token. The page has ringctl's permissions.
-    Ui(ui::Ui),
+    Ui(ringctl_ui::Ui),
     /// Manages the quotas of key prefixes
     #[command(subcommand)]
     Quota(quota::Quota),

@@ -4,6 +4,9 @@
 //! which answer in JSON, and `overview`, which answers in the HTML of the doctor's bundle. Nothing here writes to a
 //! source.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod changes;
 mod excerpt;
 mod keys;
@@ -32,7 +35,7 @@ use std::path::{Path, PathBuf};
 use tokio::net::TcpListener;
 
 #[derive(clap::Args)]
-pub(crate) struct Ui {
+pub struct Ui {
     /// Port on 127.0.0.1; by default a free one
     #[arg(long, default_value = "0")]
     port: u64,
@@ -46,7 +49,7 @@ pub(crate) struct Ui {
 }
 
 impl Ui {
-    pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         invocation
             .operands
             .exactly::<0>("ui takes no arguments; name a file with --from")?;
