@@ -14,7 +14,6 @@ mod dispatch;
 #[cfg(test)]
 mod doctor_advice;
 mod replay;
-mod trial;
 
 use ringctl_online::program::Program;
 use std::ffi::OsString;

@@ -2,7 +2,7 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
-use crate::{replay, trial};
+use crate::replay;
 use ringctl_online::failure::Result;
 use ringctl_online::invocation::Invocation;
 
@@ -92,7 +92,7 @@ pub(crate) enum RingdOnlyCommand {
     /// the entries in between with ringd's state machine, and compares the results. Changes neither the cluster nor its
     /// directory. Exits with 0 if they are equal, 8 if they differ, and 9 if the trial is inconclusive.
     #[command(override_usage = "(--data-dir <directory> | --before <file> --after <file> --wal-dir <directory>)")]
-    Trial(trial::Trial),
+    Trial(ringctl_trial::Trial),
     /// Measures ringd and etcd on the writes that `trial --keep` has captured
     ///
     /// Starts scratch members on this machine from the capture's first snapshot, and sends them the writes at rising

@@ -5,8 +5,8 @@
 
 use super::limits::{LEASE_TTL_S, READ_BYTES_MAX, READS_IN_FLIGHT_MAX, WATCHES_MAX};
 use super::script::Summary;
-use crate::trial::traffic::Traffic;
 use futures_util::future::try_join_all;
+use ringctl_trial::traffic::Traffic;
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, WatchCreateRequest, WatchRequest,

@@ -8,11 +8,11 @@ use super::limits::{LATENCY_LIMIT, RUN_TIME_MIN};
 use super::readers::Model;
 use super::run::{Outcome, Run};
 use super::script::Summary;
-use crate::trial::traffic::Traffic;
 use ringctl_online::load::{latency, rate};
 use ringctl_output::columns;
 use ringctl_output::table::size;
 use ringctl_output::text::{counted, wrap};
+use ringctl_trial::traffic::Traffic;
 use serde::Serialize;
 
 const HEADINGS: [&str; 8] = ["SERVER", "SPEED", "WRITES/S", "P50", "P99", "CPU", "MEMORY", "DISK"];

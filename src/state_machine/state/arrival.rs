@@ -1,7 +1,7 @@
 //! The limits that ringd has and etcd lacks, which the member that receives a request checks before it proposes it.
 //!
 //! Apply must agree with etcd, so it checks none of them. `ringctl trial` calls these functions for the requests in
-//! etcd's log, so a new limit on a proposal belongs here and into `ringctl/src/trial/refusals.rs`.
+//! etcd's log, so a new limit on a proposal belongs here and into `ringctl/trial/refusals.rs`.
 
 use crate::limits::TXN_VISITED_KEYS_MAX;
 use crate::limits::arrival::{

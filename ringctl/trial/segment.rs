@@ -12,10 +12,10 @@ type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 /// A segment, as a part of a file.
 #[derive(Clone)]
-pub(crate) struct Segment {
-    pub name: SegmentName,
-    pub path: PathBuf,
-    pub offset: u64,
+pub struct Segment {
+    pub(crate) name: SegmentName,
+    pub(crate) path: PathBuf,
+    pub(crate) offset: u64,
     pub length: u64,
 }
 
@@ -79,7 +79,7 @@ pub(super) fn names_from(names: &[SegmentName], index: u64) -> &[SegmentName] {
 }
 
 /// The segments of a directory, from the one that holds entry `index` on.
-pub(crate) fn from_index(directory: &Path, index: u64) -> Result<Vec<Segment>> {
+pub fn from_index(directory: &Path, index: u64) -> Result<Vec<Segment>> {
     let names = names(directory)?;
     let needed = names_from(&names, index).iter();
     needed

@@ -12,18 +12,18 @@ use std::time::Duration;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     pub file: DataFile,
     /// The last applied entry.
     pub position: Position,
     /// The cluster version; `None` until the cluster has decided it.
-    pub version: Option<MinorVersion>,
-    pub metadata: Metadata,
+    pub(crate) version: Option<MinorVersion>,
+    pub(crate) metadata: Metadata,
 }
 
 impl Snapshot {
     /// Waits up to `timeout` for the lock on the file.
-    pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Snapshot> {
+    pub fn open(path: &Path, timeout: Duration) -> Result<Snapshot> {
         let file = DataFile::open(path, timeout)?;
         let name = path.display();
         if let (_, Some(_)) = file.sizes() {
@@ -59,7 +59,7 @@ impl Snapshot {
         })
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.file.sizes().0
     }
 

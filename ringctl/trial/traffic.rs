@@ -4,7 +4,7 @@ use ringctl_online::metrics::Scrape;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     pub reads_per_second: f64,
     pub renewals_per_second: f64,
     pub watches: u64,

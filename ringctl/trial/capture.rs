@@ -31,7 +31,7 @@ struct Versioned {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Description {
+pub struct Description {
     format: u64,
     pub etcd_version: String,
     /// The last entries whose effects the two snapshots have.
@@ -53,13 +53,13 @@ impl Description {
 
 /// A complete capture.
 #[derive(Clone)]
-pub(crate) struct Capture {
+pub struct Capture {
     pub directory: PathBuf,
     pub description: Description,
 }
 
 impl Capture {
-    pub(crate) fn open(directory: &Path) -> Result<Capture> {
+    pub fn open(directory: &Path) -> Result<Capture> {
         let path = directory.join(DESCRIPTION);
         let name = path.display();
         let text = fs::read(&path).map_err(|error| match error.kind() {
@@ -81,19 +81,19 @@ impl Capture {
         })
     }
 
-    pub(crate) fn snapshots(&self) -> [PathBuf; 2] {
+    pub fn snapshots(&self) -> [PathBuf; 2] {
         SNAPSHOTS.map(|name| self.directory.join(name))
     }
 
-    pub(crate) fn wal(&self) -> PathBuf {
+    pub fn wal(&self) -> PathBuf {
         self.directory.join(WAL)
     }
 
-    pub(crate) fn times(&self) -> PathBuf {
+    pub fn times(&self) -> PathBuf {
         self.directory.join(TIMES)
     }
 
-    pub(crate) fn arrivals(&self) -> io::Result<Arrivals<BufReader<File>>> {
+    pub fn arrivals(&self) -> io::Result<Arrivals<BufReader<File>>> {
         Ok(Arrivals::new(BufReader::new(File::open(self.times())?)))
     }
 }

@@ -22,7 +22,7 @@ const RESERVE_BYTES: u64 = 64 << 20;
 
 /// A directory for temporary files.
 #[derive(Debug)]
-pub(crate) struct Spool {
+pub struct Spool {
     directory: PathBuf,
     /// The flag that names another directory.
     flag: &'static str,
@@ -44,7 +44,7 @@ impl Spool {
         Ok(best(usable).ok_or_else(|| problems.join("\n"))?)
     }
 
-    pub(crate) fn examine(directory: &Path, flag: &'static str, etcd: &[&Path], needed: u64) -> Result<Spool> {
+    pub fn examine(directory: &Path, flag: &'static str, etcd: &[&Path], needed: u64) -> Result<Spool> {
         let unusable = |error| unusable(directory, flag, &error);
         let resolved = directory.canonicalize().map_err(unusable)?;
         let device = fs::metadata(directory).map_err(unusable)?.dev();
@@ -81,7 +81,7 @@ impl Spool {
     }
 
     /// Fails unless `bytes` more leave the reserve free.
-    pub(crate) fn require(&self, bytes: u64) -> Result<()> {
+    pub fn require(&self, bytes: u64) -> Result<()> {
         let reserve = if self.is_beside_etcd {
             ETCD_RESERVE_BYTES
         } else {
@@ -92,7 +92,7 @@ impl Spool {
             .map_err(|error| format!("{error}; ringctl leaves {} of that free; {remedy}", size(reserve)).into())
     }
 
-    pub(crate) fn is_in_memory(&self) -> bool {
+    pub fn is_in_memory(&self) -> bool {
         self.is_in_memory
     }
 

@@ -14,7 +14,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
+pub struct Position {
     pub index: u64,
     /// 0 if a snapshot does not record it.
     pub term: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Position {
 
 /// Why the WAL does not lead from one snapshot to the other.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Gap {
+pub enum Gap {
     #[error("the WAL lacks entries {} to {}; etcd purges old segments", .0.start(), .0.end())]
     Entries(RangeInclusive<u64>),
     #[error("the WAL lacks segment {0:016x}, which etcd may have purged")]
@@ -43,7 +43,7 @@ pub(crate) enum Gap {
 
 /// The terms of consecutive entries.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub struct Terms {
     /// The first entry of each term.
     starts: Vec<Position>,
     last: u64,
@@ -142,7 +142,7 @@ impl Search {
 }
 
 /// The terms of the committed entries after `before`, up to `after`.
-pub(crate) fn find(segments: &[Segment], before: Position, after: Position) -> Result<Result<Terms, Gap>> {
+pub fn find(segments: &[Segment], before: Position, after: Position) -> Result<Result<Terms, Gap>> {
     let mut search = Search {
         before,
         after,
@@ -177,7 +177,7 @@ pub(crate) fn find(segments: &[Segment], before: Position, after: Position) -> R
 }
 
 /// The second pass: visits the committed entries with these indexes, which `terms` must cover.
-pub(crate) fn for_each(
+pub fn for_each(
     segments: &[Segment],
     terms: &Terms,
     indexes: RangeInclusive<u64>,

@@ -38,7 +38,7 @@ const CHECKPOINT_BYTES: usize = 32 << 20;
 /// The records of one step of a scan.
 const SCAN_RECORDS: usize = 1024;
 
-pub(crate) struct Store<'a> {
+pub struct Store<'a> {
     pub state: State,
     pages: RingdBuckets,
     disk: UnnamedFileDisk,
@@ -47,7 +47,7 @@ pub(crate) struct Store<'a> {
 
 impl<'a> Store<'a> {
     /// Imports a snapshot, as the state after the entry at `applied`.
-    pub(crate) fn import(
+    pub fn import(
         snapshot: &DataFile,
         applied: Position,
         spool: &'a Spool,
@@ -92,7 +92,7 @@ impl<'a> Store<'a> {
     }
 
     /// Applies the request of the next entry.
-    pub(crate) fn apply(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Result<Outcome> {
+    pub fn apply(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Result<Outcome> {
         let fetched = self.fetch(request)?;
         let committed = CommittedEntry {
             index: entry.index,

@@ -9,8 +9,11 @@
 //! The store has neither raft nor a transport, so it cannot reach the member's peers under the member's ID. It has no
 //! clock either: a lease expires only by etcd's entry. The member is never asked for a hash, which stops its writes.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod arrivals;
-pub(crate) mod capture;
+pub mod capture;
 mod collector;
 mod difference;
 mod directory;
@@ -19,17 +22,17 @@ mod evaluation;
 #[cfg(feature = "testing")]
 mod injected_bug;
 mod keys;
-pub(crate) mod log;
+pub mod log;
 mod member;
 mod metadata;
 mod refusals;
 mod report;
 mod requests;
-pub(crate) mod segment;
-pub(crate) mod snapshot;
-pub(crate) mod spool;
-pub(crate) mod store;
-pub(crate) mod traffic;
+pub mod segment;
+pub mod snapshot;
+pub mod spool;
+pub mod store;
+pub mod traffic;
 
 use arrivals::ArrivalRecorder;
 use capture::{CaptureTarget, Contents, Description};
@@ -61,7 +64,7 @@ use traffic::Traffic;
 
 /// The exit codes of the verdicts. No failure has them, so a mistyped flag cannot pass for a verdict.
 const DIFFERENT: u8 = 8;
-pub(crate) const INCONCLUSIVE: u8 = 9;
+pub const INCONCLUSIVE: u8 = 9;
 
 const NO_TRAFFIC: &str = "the capture will lack its reads and watches";
 const DEFAULT_DURATION: Duration = Duration::from_secs(600);
@@ -73,7 +76,7 @@ const WAL_RETRY_PAUSE: Duration = Duration::from_millis(500);
 const EARLY_INDEX_VERSIONS: [&str; 3] = ["3.5.0", "3.5.1", "3.5.2"];
 
 #[derive(clap::Args)]
-pub(crate) struct Trial {
+pub struct Trial {
     /// The member's data directory; --endpoints must include that member
     #[arg(long)]
     data_dir: Option<PathBuf>,
@@ -108,7 +111,7 @@ fn failed(error: Box<dyn Error>) -> Failure {
 }
 
 impl Trial {
-    pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         invocation.operands.exactly::<0>("trial takes no arguments")?;
         let is_json = invocation.is_json()?;
         let settings = MemberSettings::read(self.config_file.as_deref()).map_err(failed)?;

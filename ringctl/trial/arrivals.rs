@@ -143,7 +143,7 @@ struct Arrival {
 }
 
 /// Reads the recorded times, in the order of the entries.
-pub(crate) struct Arrivals<R> {
+pub struct Arrivals<R> {
     lines: io::Lines<R>,
     previous_index: u64,
     current: Arrival,
@@ -159,7 +159,7 @@ impl<R: BufRead> Arrivals<R> {
     }
 
     /// The entries of one line are spread evenly over its interval, so that the polls make no bursts.
-    pub(crate) fn time_of(&mut self, index: u64) -> Result<Duration> {
+    pub fn time_of(&mut self, index: u64) -> Result<Duration> {
         while self.current.index < index {
             let line = self
                 .lines
