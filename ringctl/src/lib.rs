@@ -1,10 +1,9 @@
 //! `ringctl`: the operator's tool for ringd.
 //!
-//! `commands` has etcdctl's commands, for a running cluster; `offline` has etcdutl's, for backups and data directories.
-//! Flags, output and exit codes match those programs, so scripts written for them keep working.
+//! `commands` has etcdctl's commands, for a running cluster; `ringctl_offline` has etcdutl's, for backups and data
+//! directories. Flags, output and exit codes match those programs, so scripts written for them keep working.
 //!
-//! `online` connects the commands to a cluster, and `source` reads keys from a cluster, a file or a backup alike.
-//! `doctor`, `ui`, `trial` and `replay` build on those two.
+//! ARCHITECTURE.md lists the crates that this one builds on.
 
 #![deny(clippy::print_stderr)]
 #![warn(unreachable_pub)]
@@ -13,7 +12,6 @@ mod commands;
 mod dispatch;
 #[cfg(test)]
 mod doctor_advice;
-mod replay;
 
 use ringctl_online::program::Program;
 use std::ffi::OsString;

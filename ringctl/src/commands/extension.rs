@@ -2,7 +2,6 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, diff, history, ls, quota, reclaim, revert, standby, top, usage};
-use crate::replay;
 use ringctl_online::failure::Result;
 use ringctl_online::invocation::Invocation;
 
@@ -98,7 +97,7 @@ pub(crate) enum RingdOnlyCommand {
     /// Starts scratch members on this machine from the capture's first snapshot, and sends them the writes at rising
     /// speeds, until the p99 exceeds 100 ms. Writes to no other cluster. Exits with 9 if a run is void.
     #[command(override_usage = "<capture directory>")]
-    Replay(replay::ReplayCommand),
+    Replay(ringctl_replay::ReplayCommand),
 }
 
 impl RingdOnlyCommand {

@@ -1,5 +1,5 @@
 //! The online commands, for a running cluster. `parse` reads the command line, and each other file has one group of
-//! commands. The largest have folders beside this one: `doctor`, `ui`, `trial` and `replay`.
+//! commands. The largest are crates of their own: `doctor`, `ui`, `trial` and `replay`.
 //!
 //! In the command tree, a variant's comment is its help text, and `override_usage` is the syntax of its operands.
 

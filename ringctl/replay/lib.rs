@@ -8,6 +8,9 @@
 //! `revisions` are mapped, and every member ends with the `data` of the second snapshot. Memory does not grow with the
 //! size of the values, because the script is a file and the writes in flight are bounded.
 
+#![deny(clippy::print_stderr)]
+#![warn(unreachable_pub)]
+
 mod advice;
 mod cluster;
 mod data;
@@ -65,7 +68,7 @@ const RESERVE_BYTES: u64 = 1 << 30;
 const REQUEST_SLACK_BYTES: usize = 64 << 10;
 
 #[derive(clap::Args)]
-pub(crate) struct ReplayCommand {
+pub struct ReplayCommand {
     /// Also measure this etcd, of version 3.5 to 3.7
     #[arg(long, value_name = "PROGRAM")]
     etcd: Option<PathBuf>,
@@ -129,7 +132,7 @@ struct Prepared {
 }
 
 impl ReplayCommand {
-    pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [directory] = invocation
             .operands
             .exactly("replay needs the directory of `trial --keep`")?;
