@@ -5,42 +5,33 @@ use crate::sources::{RustSourceFile, assert_none};
 use crate::syntax::{ModuleSummary, PACKAGES, crate_modules, server_modules};
 use std::collections::BTreeSet;
 
-/// The layers of the tools and the client: a directory of sources, a module in it, and all submodules of that module.
-/// Each may use only those listed before it.
-const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
+/// The layers of the tools and the client: a directory of sources, and all modules in it. Each may use only those
+/// listed before it.
+const PACKAGE_LAYERS: &[(&str, &str)] = &[
     (
         "backup/src",
-        &[],
         "limits safeguard secret time error server_errors access selection target format catalog watch history \
          revert restore verify run standby",
     ),
     (
         "client/src",
-        &[],
         "limits texts backoff retry_log task proto error kv transport stream call list watch lease concurrency auth \
          cluster maintenance client",
     ),
+    ("ringctl/src", "commands dispatch main"),
     (
-        "ringctl/src",
-        &[],
-        "stderr columns table text html temporary progress output_file kubernetes online offline \
-         source doctor ui trial replay commands dispatch main",
-    ),
-    (
-        "ringctl/src",
-        &["online"],
+        "ringctl/online",
         "program password go json log failure shell terminal exec roles load permissions print cli target tls_flags \
          http metrics tls_check readiness connect invocation",
     ),
 ];
 
-/// The breaches of the order `layers` among the submodules of `parent`. A re-exported name, such as `crate::Error`,
+/// The breaches of the order `layers` among the modules of a crate. A re-exported name, such as `crate::Error`,
 /// counts for the module that defines it.
-fn package_violations(modules: &[ModuleSummary], parent: &[&str], layers: &str) -> Vec<String> {
+fn package_violations(modules: &[ModuleSummary], layers: &str) -> Vec<String> {
     let layers: Vec<&str> = layers.split(' ').collect();
     let layer_of = |module: &ModuleSummary| {
-        let (ancestors, rest) = module.path.split_at_checked(parent.len())?;
-        let name = rest.first().filter(|_| ancestors == parent)?;
+        let name = module.path.first()?;
         layers.iter().position(|layer| layer == name)
     };
     let resolver = ModulePathResolver::new(modules);
@@ -108,31 +99,28 @@ fn only_dispatch_routing_and_wiring_name_the_api_core() {
 #[test]
 fn file_formats_do_not_use_each_other() {
     for order in ["wal pages bbolt", "bbolt pages wal"] {
-        assert_none(package_violations(&PACKAGES["src/storage"], &[], order));
+        assert_none(package_violations(&PACKAGES["src/storage"], order));
     }
 }
 
 #[test]
 fn modules_of_the_other_packages_use_only_lower_layers() {
     let packages = PACKAGE_LAYERS.iter();
-    assert_none(
-        packages.flat_map(|(directory, parent, layers)| package_violations(&PACKAGES[directory], parent, layers)),
-    );
+    assert_none(packages.flat_map(|(directory, layers)| package_violations(&PACKAGES[directory], layers)));
 }
 
 #[test]
 fn every_module_of_the_other_packages_is_a_layer() {
-    for (directory, parent, layers) in PACKAGE_LAYERS {
-        let paths = PACKAGES[directory].iter().filter_map(|module| module.path.split_last());
-        let children = paths.filter(|(_, ancestors)| ancestors == parent);
-        let names: BTreeSet<&str> = children.map(|(name, _)| name.as_str()).collect();
+    for (directory, layers) in PACKAGE_LAYERS {
+        let names = PACKAGES[directory].iter().filter_map(|module| module.path.first());
+        let names: BTreeSet<&str> = names.map(String::as_str).collect();
         assert_eq!(names, layers.split(' ').collect(), "{directory}");
     }
 }
 
 #[test]
 fn planted_violations_in_another_package_are_found() {
-    let violations = |parent: &[&str], text: &str| {
+    let violations = |text: &str| {
         let sources = [
             RustSourceFile::new("x/src/lib.rs", "mod a; mod b; pub use b::B;"),
             RustSourceFile::new("x/src/a/mod.rs", "mod c; mod d;"),
@@ -140,17 +128,9 @@ fn planted_violations_in_another_package_are_found() {
             RustSourceFile::new("x/src/a/d.rs", "use super::c;"),
             RustSourceFile::new("x/src/b.rs", "use crate::a; pub struct B;"),
         ];
-        let layers = if parent.is_empty() { "a b" } else { "c d" };
-        package_violations(&crate_modules("x/src", &sources), parent, layers)
+        package_violations(&crate_modules("x/src", &sources), "a b")
     };
-    assert_eq!(
-        violations(&[], "use crate::B;"),
-        ["x/src/a/c.rs:1: `a` must not use `b`"]
-    );
-    assert_eq!(
-        violations(&["a"], "use super::d;"),
-        ["x/src/a/c.rs:1: `c` must not use `d`"]
-    );
-    assert_eq!(violations(&[], "use crate::*;").len(), 1);
-    assert_none(violations(&[], "use super::d;"));
+    assert_eq!(violations("use crate::B;"), ["x/src/a/c.rs:1: `a` must not use `b`"]);
+    assert_eq!(violations("use crate::*;").len(), 1);
+    assert_none(violations("use super::d;"));
 }

@@ -3,7 +3,7 @@
 
 use crate::documents::code_spans;
 use crate::sources::{assert_none, list, read, root, rust_files};
-use crate::syntax::{SERVER, test_names};
+use crate::syntax::{RINGCTL, SERVER, test_names};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -48,7 +48,11 @@ fn path_exists(path: &str) -> Option<bool> {
 /// The code spans in `text` that name a module, item or file that does not exist.
 fn dangling_names(text: &str) -> Vec<&str> {
     let is_path_character = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-    let is_file = |span: &str| ["src/", "tests/", "backup/"].iter().any(|top| span.starts_with(top));
+    let is_file = |span: &str| {
+        ["src/", "tests/", "backup/", "ringctl/"]
+            .iter()
+            .any(|top| span.starts_with(top))
+    };
     let is_dangling = |span: &&str| match span.split_once("::") {
         Some((_, rest)) => !rest.is_empty() && rest.chars().all(is_path_character) && path_exists(span) == Some(false),
         None => is_file(span) && !root().join(span).exists(),
@@ -81,23 +85,29 @@ fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
     lines.map(|line| line.split('|').map(str::trim).collect())
 }
 
-#[test]
-fn architecture_lists_every_crate_below_its_dependencies() {
+/// Checks the table under `heading`. A package whose name begins with `prefix` lies in `directory`.
+fn assert_listed_below_dependencies(heading: &str, crates: &[String], prefix: &str, directory: &str) {
     let architecture = read("ARCHITECTURE.md");
-    let (_, section) = architecture.split_once("## Crates").expect("a Crates section");
-    let (section, _) = section.split_once("\n## ").expect("a section after Crates");
+    let (_, section) = architecture.split_once(heading).expect("a section on the crates");
+    let (section, _) = section.split_once("\n## ").expect("a section after it");
     let listed: Vec<&str> = rows(section).filter_map(|row| code_spans(row[0]).next()).collect();
-    let crates = SERVER.iter().map(|sources| sources.trim_end_matches("/src"));
+    let crates = crates.iter().map(|sources| sources.trim_end_matches("/src"));
     assert_eq!(BTreeSet::from_iter(listed.clone()), crates.collect());
     for (position, folder) in listed.iter().enumerate() {
         let manifest = read(&format!("{}/Cargo.toml", if *folder == "src" { "." } else { folder }));
         let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
         let lines = lines.take_while(|line| !line.starts_with('['));
-        for name in lines.filter_map(|line| line.strip_prefix("ringd-")?.split(['.', ' ']).next()) {
-            let used = format!("src/{}", name.replace('-', "_"));
+        for name in lines.filter_map(|line| line.strip_prefix(prefix)?.split(['.', ' ']).next()) {
+            let used = format!("{directory}/{}", name.replace('-', "_"));
             assert!(!listed[position..].contains(&used.as_str()), "{folder} uses {used}");
         }
     }
+}
+
+#[test]
+fn architecture_lists_every_crate_below_its_dependencies() {
+    assert_listed_below_dependencies("## Crates", &SERVER, "ringd-", "src");
+    assert_listed_below_dependencies("## ringctl's crates", &RINGCTL, "ringctl-", "ringctl");
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn index_leads_from_every_finding_to_its_runbook() {
 #[test]
 fn quoted_messages_exist_in_the_source() {
     let mut code = String::new();
-    for source in rust_files(&["src", "proto", "backup", "ringctl/src"]) {
+    for source in rust_files(&["src", "proto", "backup", "ringctl"]) {
         let lines = source
             .text
             .lines()

@@ -34,12 +34,18 @@ pub struct ModuleSummary {
 }
 
 /// The source directories of the server's crates. The root package comes last.
-pub static SERVER: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let mut crates = list("src");
+pub static SERVER: LazyLock<Vec<String>> = LazyLock::new(|| crates_in("src", &["proto/src", "src"]));
+
+/// The source directories of ringctl's crates. The program's own package comes last.
+pub static RINGCTL: LazyLock<Vec<String>> = LazyLock::new(|| crates_in("ringctl", &["ringctl/src"]));
+
+/// The folders of `directory` that are crates, followed by `others`.
+fn crates_in(directory: &str, others: &[&str]) -> Vec<String> {
+    let mut crates = list(directory);
     crates.retain(|path| root().join(path).join("Cargo.toml").exists());
-    crates.extend(["proto/src", "src"].map(String::from));
+    crates.extend(others.iter().map(ToString::to_string));
     crates
-});
+}
 
 /// The non-test code of the packages that users get, by the directory of their sources. Parsed once for all checks.
 pub static PACKAGES: LazyLock<BTreeMap<&str, Vec<ModuleSummary>>> = LazyLock::new(|| {
@@ -52,7 +58,7 @@ pub static PACKAGES: LazyLock<BTreeMap<&str, Vec<ModuleSummary>>> = LazyLock::ne
         inner.for_each(|other| sources.retain(|source| !source.path.starts_with(&format!("{other}/"))));
         (directory, crate_modules(directory, &sources))
     };
-    let tools = ["backup/src", "client/src", "ringctl/src"];
+    let tools = RINGCTL.iter().map(String::as_str).chain(["backup/src", "client/src"]);
     server.clone().chain(tools).map(summarize).collect()
 });
 
