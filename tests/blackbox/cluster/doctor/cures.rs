@@ -14,7 +14,7 @@ const MENTIONED: [&str; 5] = ["backup run", "move-wal", "recover", "replicate", 
 #[test]
 fn commands_of_all_cures_succeed() {
     let mut commands = BTreeSet::new();
-    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ringctl/src/doctor/checks")).unwrap() {
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ringctl/doctor/checks")).unwrap() {
         let source = fs::read_to_string(file.unwrap().path()).unwrap();
         let code = String::from_iter(source.lines().map(|line| line.trim().trim_end_matches('\\')));
         let cures = code.split("cure: \"").skip(1).filter_map(|rest| rest.split('"').next());
