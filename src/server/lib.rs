@@ -47,6 +47,8 @@ mod security;
 mod spans;
 pub mod systemd;
 pub mod tcp_gateway;
+#[cfg(feature = "testing")]
+mod test_control;
 mod thread_stats;
 mod watchdog;
 

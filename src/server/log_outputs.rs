@@ -100,9 +100,14 @@ pub fn print_error(text: &str) {
 /// Waits for a limited time until the outputs have taken all lines. Call it before every exit.
 pub fn flush() {
     let began = Instant::now();
-    while OUTPUTS.get().is_some_and(|writers| !writers.are_empty()) && began.elapsed() < LOG_FLUSH_TIMEOUT {
+    while !is_flushed() && began.elapsed() < LOG_FLUSH_TIMEOUT {
         thread::sleep(FLUSH_POLL_INTERVAL);
     }
+}
+
+/// Whether the outputs have taken all lines.
+pub(crate) fn is_flushed() -> bool {
+    OUTPUTS.get().is_none_or(LogWriters::are_empty)
 }
 
 impl<'a> MakeWriter<'a> for &'static LogWriters {

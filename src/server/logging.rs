@@ -34,6 +34,8 @@ pub fn start(log: &LogConfig) -> Result<(), LogOutputOpenError> {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let outputs = LogWriters::open(log)?;
+    #[cfg(feature = "testing")]
+    crate::test_control::start().expect("a thread for the test");
     // The library would print its own errors directly to standard error, which may block.
     tracing_subscriber::fmt()
         .log_internal_errors(false)

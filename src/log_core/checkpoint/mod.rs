@@ -50,6 +50,7 @@
 //!
 //! * `phase` defines the phases, and `interface` the facts and the events that the scheduler exchanges with its owner.
 //! * `schedule` decides when a checkpoint is due, and `spread` paces those that delete a compaction's records.
+//! * `control` lets a test hold checkpoints, and wait for them.
 //! * `idle` runs the empty checkpoints that finish freeing space after the last write.
 //! * `run` takes a checkpoint from its cut to its commit, `retry` handles an abort, and `release` follows a commit.
 //! * `cut` decides which records are written and deleted. `conf_state` encodes the membership for the meta page.
@@ -75,6 +76,8 @@ mod backpressure;
 mod bounds;
 mod compression;
 pub(crate) mod conf_state;
+#[cfg(any(test, feature = "testing"))]
+mod control;
 mod copies;
 pub(crate) mod cut;
 mod defragment;
@@ -138,6 +141,8 @@ pub(crate) struct CheckpointScheduler {
     headroom: Headroom,
     background_shrink: BackgroundShrink,
     idle: IdleWork,
+    /// Whether a cut that has not committed has records that a compaction removed.
+    is_storing_removals: bool,
 }
 
 impl CheckpointScheduler {
@@ -160,6 +165,7 @@ impl CheckpointScheduler {
             readers: ReaderSpace::default(),
             background_shrink: BackgroundShrink::default(),
             idle: IdleWork::default(),
+            is_storing_removals: false,
         }
     }
 
@@ -213,6 +219,11 @@ impl CheckpointScheduler {
     /// Whether the last durable checkpoint contains every applied entry.
     pub(super) fn covers(&self, state: &State) -> bool {
         self.store.root().fields().applied_index >= state.applied_index()
+    }
+
+    /// Whether it also knows every record that compactions have removed. Removal advances without entries.
+    pub(super) fn is_current(&self, state: &State) -> bool {
+        self.covers(state) && !state.has_removed() && !self.is_storing_removals
     }
 
     /// Whether a checkpoint is running, or waits for its commit index to be durable in the WAL.

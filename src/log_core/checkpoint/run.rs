@@ -32,6 +32,10 @@ impl CheckpointScheduler {
         self.demand.is_wanted |= replica.node_ref().take_snapshot_wanted();
         self.demand.pressure = facts.pressure;
         self.note_compaction(state);
+        #[cfg(any(test, feature = "testing"))]
+        if self.demand.is_held && !self.is_requested() {
+            return self.plan_wakeup(state, now);
+        }
         self.resume_if_idle(replica, state, facts, now);
         self.erase_if_due(replica.node_ref(), state, facts, now);
         if facts.is_apply_idle && self.is_due(now, state, facts) {
@@ -76,6 +80,7 @@ impl CheckpointScheduler {
             changes.updates = earlier.updates;
             changes.removed.append(earlier.removed);
         }
+        self.is_storing_removals |= !changes.removed.is_empty();
         self.defragmentations.cut(changes.compact_revision);
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
         let quota_left = self.bounds.quota_bytes.saturating_sub(self.charged_size());
@@ -238,6 +243,7 @@ impl CheckpointScheduler {
         let queued = self.deletions.queued();
         self.deletions.committed(&commit.remaining_deletes);
         self.defragmentations.committed(&self.deletions);
+        self.is_storing_removals = false;
         self.failures = None;
         self.end_readers(self.spare_disk_bytes(), now);
         let left = self.deletions.queued();

@@ -54,6 +54,9 @@ pub(super) struct Demand {
     /// Whether the last checkpoint was requested that way, frees space that writes need, or ends a shutdown.
     pub was_awaited: bool,
     pub pressure: StorageSpaceShortage,
+    /// Whether a test holds the checkpoints that nobody has requested.
+    #[cfg(any(test, feature = "testing"))]
+    pub is_held: bool,
 }
 
 /// What earlier checkpoints imply for the time of the next one.
@@ -118,7 +121,7 @@ impl CheckpointScheduler {
         }
         match facts.pressure {
             _ if self.defragmentations.is_step_due() && !self.is_failing() => return false,
-            _ if !self.demand.waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
+            _ if self.is_requested() => return true,
             _ if facts.is_commit_needed => return true,
             _ if !facts.is_replaying && self.headroom_needs_checkpoint() => {
                 return true;
@@ -148,6 +151,11 @@ impl CheckpointScheduler {
                 || self.are_deletions_due(now)
                 || !facts.is_replaying && now >= self.interval_ends_at()
                 || now >= last_at + CHECKPOINT_INTERVAL)
+    }
+
+    /// Whether a request waits for the next checkpoint.
+    pub(super) fn is_requested(&self) -> bool {
+        !self.demand.waiters.is_empty() || self.defragmentations.needs_checkpoint()
     }
 
     /// Whether disk space calls for a checkpoint of the changes since the last cut.

@@ -50,6 +50,24 @@ impl LogCore {
         self.storage.checkpoints().added_by_readers()
     }
 
+    /// Holds the checkpoints that nobody has requested, or releases them.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn hold_checkpoints(&mut self, are_held: bool) {
+        self.storage.checkpoints_mut().hold(are_held);
+    }
+
+    /// Whether anything will change the files without another request.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn has_background_work(&self) -> bool {
+        let wal = self.cx.replica.wal_ref();
+        let state = &self.cx.state;
+        !wal.is_idle()
+            || wal.in_flight() > 0
+            || state.applied_index() < self.cx.replica.node_ref().commit_index()
+            || state.compaction_target().is_some()
+            || self.storage.checkpoints().has_work(state)
+    }
+
     /// Whether the page file still holds records that a compaction removed.
     pub fn has_removed(&self) -> bool {
         self.storage.checkpoints().has_removed(&self.cx.state)

@@ -85,6 +85,7 @@ impl LogCore {
             is_leader: node.is_leader() && !self.is_outdated(),
             is_established_leader: self.membership.leadership().is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),
+            is_checkpoint_current: checkpoints.is_current(&self.cx.state),
             is_compacting: self.cx.state.compaction_target().is_some() && self.may(Operation::Compact),
             commit_index: node.commit_index(),
             term: node.term(),

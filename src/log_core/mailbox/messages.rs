@@ -500,6 +500,8 @@ pub struct Status {
     pub uncompressed_size: u64,
     /// Whether a compaction is removing its records from the index.
     pub is_compacting: bool,
+    /// Whether the newest checkpoint has every applied entry, and knows every record that compactions have removed.
+    pub is_checkpoint_current: bool,
     /// The alarms raised.
     pub alarms: Vec<AlarmMember>,
     /// The cluster's members.

@@ -355,6 +355,8 @@ impl LogThread {
         loop {
             reactor.begin_iteration();
             activity.begin_iteration();
+            #[cfg(feature = "testing")]
+            crate::test_control::begin_iteration(core);
             let now = began.elapsed();
             let was_stopping = self.shutdown.is_in_progress();
             let slept = sleep.take().unwrap_or(now..now);
@@ -402,6 +404,8 @@ impl LogThread {
                 continue;
             }
             trimmer.poll(core, now);
+            #[cfg(feature = "testing")]
+            crate::test_control::before_sleep(core);
             let deadline = core.latest_deadline().min(ports.peers.streams.deadline());
             postponed_tick = Some(core.deadline()).filter(|due| *due < deadline);
             let mut until = deadline.saturating_sub(sleep.insert(began.elapsed()..deadline).start);
