@@ -40,18 +40,6 @@ pub(super) fn snapshot(parts: &mut CallParts<'_>, _: &mut Net, caller: Caller, m
     Ok(())
 }
 
-/// Waits until the published checkpoint contains everything applied before this call.
-async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
-    let wanted = cx.view().applied_index;
-    while cx.view().pages.fields().applied_index < wanted {
-        cx.query(rpc::Checkpoint {}).await?;
-        // Readers see the checkpoint only once the entry that is being applied has finished, so wait a moment.
-        serve::sleep(Duration::from_millis(1)).await;
-        cx.check_open()?;
-    }
-    Ok(())
-}
-
 /// A backup of a standby cluster's incomplete copy would restore as if it were whole.
 fn check_complete(cx: &Context) -> Result<(), Status> {
     if !cx.view().role.allows(Operation::StaleBackup) {
@@ -75,12 +63,20 @@ async fn check_current(cx: &Context) -> Result<(), Status> {
     cx.auth(|auth| auth.check_current(&view))
 }
 
+/// Waits until a checkpoint has all that was applied and removed before this call, and returns the storage version.
+async fn checkpoint(cx: &Context) -> Result<String, TaskExit> {
+    let status = cx.query(rpc::Status {}).await?;
+    if !status.is_checkpoint_current {
+        cx.query(rpc::Checkpoint {}).await?;
+    }
+    Ok(storage_version(status.cluster_version.as_deref()))
+}
+
 /// Streams the database file, followed by its SHA-256 as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
-    let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
     check_current(&cx).await?;
     check_complete(&cx)?;
-    wait_for_checkpoint(&cx).await?;
+    let version = checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;
     let (root, removed) = *cx.query(rpc::NewestCheckpoint {}).await?;
     // The checkpoint may be newer than the permissions that admitted the call.

@@ -41,6 +41,32 @@ fn removal_pauses_only_on_a_busy_member() {
 }
 
 #[test]
+fn checkpoint_that_was_cut_during_a_removal_is_not_current_after_it() {
+    let mut boot = boot();
+    boot.options.compaction_pace.pause = Duration::from_secs(1);
+    let mut harness = with_history(2).restart(boot);
+    harness.core.hold_checkpoints(true);
+    harness.apply(compaction(&harness));
+    let checkpoint = |harness: &mut LogCoreHarness| {
+        harness.core.handle(0, Request::Checkpoint { token: 0 }, harness.now);
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
+        assert!(!harness.core.status(harness.now).is_checkpoint_current);
+        harness.settle();
+        assert!(harness.core.status(harness.now).is_checkpoint_current);
+    };
+    checkpoint(&mut harness);
+    assert!(harness.core.has_background_work());
+    while harness.core.state().compaction_target().is_some() {
+        harness.pass(Duration::from_secs(1));
+    }
+    assert!(!harness.core.has_background_work());
+    let stored = harness.core.pages().root().fields().applied_index;
+    assert_eq!(stored, harness.core.state().applied_index());
+    assert!(!harness.core.status(harness.now).is_checkpoint_current);
+    checkpoint(&mut harness);
+}
+
+#[test]
 fn sparse_extents_are_repacked_unless_their_values_are_superseded() {
     const VALUE: [u8; 10_000] = [7; _];
     for is_superseded in [false, true] {
