@@ -117,7 +117,8 @@ fn every_ignored_test_is_run_by_a_script() {
     let mut sources = rust_files(&SOURCES);
     sources.retain(|source| source.text.contains("#[ignore") && !source.path.starts_with("tests/checks/"));
     sources.retain(|source| {
-        let path = source.path.trim_end_matches("/mod.rs").trim_end_matches(".rs");
+        let path = source.path.trim_end_matches(".rs");
+        let path = path.trim_end_matches("/mod").trim_end_matches("/main");
         let module = path.rsplit('/').next().expect("a name");
         !scripts
             .lines()

@@ -4,14 +4,14 @@ use crate::keys::read;
 use crate::leases::{put_leased, renew};
 use crate::watches::{events, watch};
 use std::time::Duration;
-use support::cluster::{Cluster, LOOSE, STEADY};
+use support::cluster::{Cluster, LOOSE};
 use support::failover::FailoverClient;
 use support::server::Program;
 use support::{block_on, etcd};
 
 /// Three members, of which the first leads.
 fn start() -> Cluster {
-    let cluster = Cluster::start_with(&[Program::subject(); 3], &[LOOSE, STEADY]);
+    let cluster = Cluster::start_with(&[Program::subject(); 3], &[LOOSE]);
     block_on(cluster.transfer_leadership(0));
     cluster
 }
@@ -66,7 +66,7 @@ fn member_without_a_quorum_serves_only_serializable_reads() {
 fn promoted_learner_has_the_data_and_replaces_a_voter() {
     let mut cluster = start();
     cluster.members[0].put("a1", "1");
-    let new = cluster.prepare_with(Program::subject(), "four", &[STEADY]);
+    let new = cluster.prepare(Program::subject(), "four");
     block_on(async {
         let learner = cluster.add_member(0, new, true).await;
         cluster.spawn_added(new).await;

@@ -1,14 +1,14 @@
 //! kill -9 at random moments, under mixed load from several connections. After each restart every acknowledged write is
 //! present, the revision has not gone back, and the hash of a recorded revision is unchanged.
 //!
-//! `RINGD_CRASH_ROUNDS` sets how often the server is killed. `RINGD_CRASH_SEED` repeats the random choices of a run,
+//! `RINGD_CRASH_ROUNDS` sets how often the server is killed. `RINGD_SEED` repeats the random choices of a run,
 //! but not the server's state at the moment of the kill.
 
 use std::{
     cell::RefCell,
     collections::BTreeMap,
     rc::Rc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use rand::{RngExt, SeedableRng};
@@ -332,11 +332,7 @@ fn acknowledged_writes_survive_kill_9_on_four_serve_cores() {
 
 fn kill_repeatedly(mut server: Server) {
     let rounds = number_from_environment("RINGD_CRASH_ROUNDS", QUICK_ROUNDS);
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .expect("a clock after 1970");
-    let seed = number_from_environment("RINGD_CRASH_SEED", u64::from(now.subsec_nanos()));
-    println!("RINGD_CRASH_SEED={seed} RINGD_CRASH_ROUNDS={rounds}");
+    let seed = support::seed(1);
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let ledger = Rc::new(RefCell::new(ExpectedStoreState {
         revision: 1,

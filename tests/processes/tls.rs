@@ -2,7 +2,7 @@
 
 use crate::keys::read;
 use support::certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::grpc::Channel;
 use support::server::{Program, Server};
 use support::{block_on, etcd};
@@ -28,8 +28,7 @@ fn only_a_valid_certificate_of_the_trusted_ca_admits_a_client() {
 fn members_replicate_over_mutual_tls() {
     let authority = CertificateAuthority::new("peers");
     let files = TlsFiles::of(&authority, &authority.certify("peer"));
-    let mut flags = files.for_peers();
-    flags.push(STEADY.into());
+    let flags = files.for_peers();
     let cluster = Cluster::start_with(&[Program::subject(); 3], &as_args(&flags));
     assert!(cluster.members[0].peer_url().starts_with("https://"));
     cluster.members[0].put("a", "1");

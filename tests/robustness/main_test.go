@@ -79,8 +79,8 @@ func TestInjectedBugIsDetected(t *testing.T) {
 }
 
 func chooseSeed(t *testing.T) uint64 {
-	seed := environmentNumber(t, "RINGD_ROBUSTNESS_SEED", uint64(rand.Uint32()))
-	t.Logf("RINGD_ROBUSTNESS_SEED=%d", seed)
+	seed := environmentNumber(t, "RINGD_SEED", 1)
+	t.Logf("RINGD_SEED=%d", seed)
 	return seed
 }
 

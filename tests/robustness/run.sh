@@ -3,7 +3,7 @@
 # `go test`, such as `-run Robustness/kills`, or `-skip InjectedBug` for a release build, which has no injected bugs.
 # RINGD_BINARY names ringd; by default a debug build is made. The mixed cluster needs etcd from scripts/setup-tests.
 # RINGD_ROBUSTNESS_ROUNDS=N runs every scenario N times with every traffic profile, instead of once with one.
-# RINGD_ROBUSTNESS_SEED repeats the choice of faults, though not the requests or their timing.
+# RINGD_SEED repeats the choice of faults, though not the requests or their timing.
 # With ./recipes as its first argument, it runs the tests of etcd's proxies and of the Go client's recipes instead.
 set -euo pipefail
 [[ -z "${RINGD_BINARY:-}" ]] || RINGD_BINARY="$(realpath "$RINGD_BINARY")"

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::TestDirectory;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationList, CertificateRevocationListParams,
     DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -16,7 +17,6 @@ use rustls::{
     crypto::aws_lc_rs,
     pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer},
 };
-use tempfile::TempDir;
 
 /// The default SANs. They include the loopback addresses, so that no DNS lookup is needed.
 pub const LOOPBACK_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -216,14 +216,14 @@ fn element(der: &[u8]) -> (&[u8], &[u8]) {
 
 /// The certificate and key files for a server's flags.
 pub struct TlsFiles {
-    directory: TempDir,
+    directory: TestDirectory,
 }
 
 impl TlsFiles {
     /// Writes the files of a member that presents `identity` to clients and peers, and trusts `authority`.
     pub fn of(authority: &CertificateAuthority, identity: &CertificateAndKey) -> Self {
         let files = Self {
-            directory: tempfile::tempdir().expect("a temporary directory"),
+            directory: TestDirectory::create().expect("a temporary directory"),
         };
         files.write("ca.crt", authority.pem());
         files.write("server.crt", identity.certificate.pem());

@@ -26,9 +26,12 @@ const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 /// Flags of every ringd member, because several share the machine.
 const SMALL: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
 
-/// For tests that a change of leader would fail. It lengthens the bootstrap of three members by half a second, but that
-/// of two, and the replacement of a leader that is frozen or runs etcd, by three seconds.
+/// The default of every member here, so that a wait for a CPU changes no leader. It lengthens the bootstrap of three
+/// members by half a second, but that of two, and the replacement of a leader that is frozen or runs etcd, by three
+/// seconds.
 pub const STEADY: &str = "--election-timeout=3000";
+/// The servers' own default, for tests of elections and of the timeouts that follow from them.
+pub const QUICK_ELECTIONS: &str = "--election-timeout=1000";
 
 /// Lets members be added and removed at once, instead of when all have been connected for five seconds.
 pub const LOOSE: &str = "--strict-reconfig-check=false";
@@ -46,8 +49,9 @@ pub struct CommandOutput {
     pub code: Option<i32>,
 }
 
-fn arguments(program: Program) -> &'static [&'static str] {
-    if program == Program::Ringd { &SMALL } else { &[] }
+fn prepare_member(program: Program, flags: &[&str]) -> Server {
+    let size = if program == Program::Ringd { &SMALL[..] } else { &[] };
+    Server::prepare(program, &[size, flags].concat()).with_defaults(&[STEADY])
 }
 
 impl Cluster {
@@ -66,8 +70,7 @@ impl Cluster {
 
     /// Prepares one member for each program, with additional flags, and starts none.
     pub fn unstarted(programs: &[Program], flags: &[&str]) -> Self {
-        let prepare = |program: &Program| Server::prepare(*program, &[arguments(*program), flags].concat());
-        let members = programs.iter().map(prepare).collect();
+        let members = programs.iter().map(|program| prepare_member(*program, flags)).collect();
         Self { members }
     }
 
@@ -106,8 +109,7 @@ impl Cluster {
 
     /// As `prepare`, with additional flags.
     pub fn prepare_with(&mut self, program: Program, name: &str, extra: &[&str]) -> usize {
-        let arguments = [arguments(program), extra].concat();
-        self.members.push(Server::prepare(program, &arguments));
+        self.members.push(prepare_member(program, extra));
         let new = self.members.len() - 1;
         let all: Vec<usize> = (0..new).collect();
         self.join(new, name, &all);
@@ -116,7 +118,7 @@ impl Cluster {
 
     /// Reserves the addresses of an additional member, without configuring it.
     pub fn reserve(&mut self, program: Program) -> usize {
-        self.members.push(Server::prepare(program, arguments(program)));
+        self.members.push(prepare_member(program, &[]));
         self.members.len() - 1
     }
 
@@ -143,9 +145,15 @@ impl Cluster {
         self.members[new].spawn().expect("a member starts");
     }
 
-    /// Waits until every started member is healthy and has a cluster version. etcd cannot join before that, and the
-    /// leader proposes it by itself.
+    /// Waits until the members have made the proposals of a startup, so that these race with no test.
     pub fn wait(&mut self) {
+        self.wait_without_features();
+        self.wait_for_features();
+    }
+
+    /// Waits until every started member is healthy and has a cluster version. etcd cannot join before that, and the
+    /// leader proposes it by itself. This suits a cluster whose features stay off although all members run ringd.
+    pub fn wait_without_features(&mut self) {
         for member in self.members.iter_mut().filter(|member| member.is_started()) {
             member.wait_until_healthy().expect("a healthy member");
             wait::until("the cluster version is decided", || {
@@ -154,10 +162,9 @@ impl Cluster {
                 (member.http_body("/version")).is_ok_and(|body| !pending.iter().any(|text| body.contains(text)))
             });
         }
-        self.wait_for_features();
     }
 
-    /// Gives a cluster of ringd members a moment to turn on its features, so that this proposal races with no test.
+    /// Waits until a cluster of ringd members has turned on its features.
     fn wait_for_features(&self) {
         let is_started_ringd = |member: &Server| member.program() == Program::Ringd && member.is_started();
         if self.members.len() < 2 || !self.members.iter().all(is_started_ringd) {
@@ -165,7 +172,7 @@ impl Cluster {
         }
         let is_off = |metrics: String| metrics.contains(r#"ringd_cluster_feature_enabled{name="failover"} 0"#);
         let is_on = |member: &Server| !member.http_body("/metrics").is_ok_and(is_off);
-        let _ = wait::try_within(Duration::from_secs(2), || self.members.iter().all(is_on));
+        wait::until("the cluster features are on", || self.members.iter().all(is_on));
     }
 
     /// The sum of a member's series whose names start with `series`.

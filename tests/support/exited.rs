@@ -32,7 +32,7 @@ pub struct ProcessOutput {
 impl ProcessOutput {
     /// Runs a program until it exits. On timeout it is killed and the test fails.
     pub fn of(mut command: Command) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = crate::TestDirectory::create().expect("a temporary directory");
         let path = directory.path().join("output");
         let file = fs::File::create(&path).expect("a file for the output");
         command

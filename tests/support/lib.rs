@@ -13,8 +13,10 @@ pub mod cli;
 pub mod clock;
 pub mod cluster;
 pub mod confined;
+mod control;
 pub mod conversion;
 pub mod corruption;
+mod directory;
 pub mod etcd;
 pub mod exited;
 pub mod failover;
@@ -33,13 +35,17 @@ pub mod updates;
 pub mod users;
 pub mod wait;
 
+pub use directory::TestDirectory;
+
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::sync::Mutex;
 
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 
 /// Runs a test's future on a new runtime, on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -55,8 +61,23 @@ pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
     let mut hasher = DefaultHasher::new();
     seed.hash(&mut hasher);
     let mut bytes = vec![0; length];
-    rand_chacha::ChaCha8Rng::seed_from_u64(hasher.finish()).fill_bytes(&mut bytes);
+    ChaCha8Rng::seed_from_u64(hasher.finish()).fill_bytes(&mut bytes);
     bytes
+}
+
+/// The seed of the calling test, which this prints: `RINGD_SEED` if the run sets it, as the soak does, or else `fixed`.
+pub fn seed(fixed: u64) -> u64 {
+    let seed = number_from_environment("RINGD_SEED", fixed);
+    println!("RINGD_SEED={seed}");
+    seed
+}
+
+/// The next number below `bound` in the calling thread's sequence, which follows from the run's seed.
+pub fn random_below(bound: u64) -> u64 {
+    thread_local! {
+        static RANDOM: RefCell<ChaCha8Rng> = RefCell::new(ChaCha8Rng::seed_from_u64(seed(1)));
+    }
+    RANDOM.with_borrow_mut(|random| random.random_range(0..bound))
 }
 
 /// Flags that give ringd four serve cores, however few CPUs there are. Empty if etcd is under test.

@@ -2,6 +2,7 @@
 //! sync, and so could lose data in a power cut. It ignores write flags, as virtiofs does, and can delay syncs or
 //! stall altogether.
 
+use crate::TestDirectory;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, Owner,
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
@@ -17,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
-use tempfile::TempDir;
 
 /// How long the kernel may cache entries and attributes. Nothing else changes the directory.
 const CACHE_TTL: Duration = Duration::from_secs(60);
@@ -26,8 +26,8 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 pub struct PassThroughFuseMount {
     // Dropped in this order: the mount, then the directories.
     _session: fuser::BackgroundSession,
-    mounted: TempDir,
-    _backing: TempDir,
+    mounted: TestDirectory,
+    _backing: TestDirectory,
     table: Arc<Mutex<FuseInodeTable>>,
 }
 
@@ -76,7 +76,7 @@ impl PassThroughFuseMount {
     }
 
     fn mount_with(config: &fuser::Config) -> Option<PassThroughFuseMount> {
-        let directory = || tempfile::tempdir().expect("a temporary directory");
+        let directory = || TestDirectory::create().expect("a temporary directory");
         let (mounted, backing) = (directory(), directory());
         let table = Arc::new(Mutex::new(FuseInodeTable::default()));
         lock(&table).paths.insert(INodeNo::ROOT, backing.path().to_path_buf());

@@ -2,7 +2,7 @@
 //!
 //! Every server has its own temporary directory and loopback ports. Single-node servers all advertise the same
 //! addresses, so the cluster and member ids, which derive from them, are the same everywhere. Dropping a server kills
-//! it. If the test is failing, that keeps its log and prints the end.
+//! it. If the test is failing, that prints the end of its log, and its directory is kept.
 //!
 //! A server that is given certificates uses https URLs, and serves health checks on an extra plaintext port.
 
@@ -12,20 +12,17 @@ use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, Command, ExitStatus},
     thread,
     time::Duration,
 };
 
-use super::{ports::ReservedPort, wait};
-use tempfile::TempDir;
+use super::{TestDirectory, control::Control, ports::ReservedPort, wait};
 
 /// Time limit from spawn to the first healthy response, including crash recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for exiting after SIGTERM, on a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for ringd to write the lines that it has queued. A member that logs all the time may never be done.
-const LOG_WRITER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Startup attempts, in case another process takes a port in between.
 const PORT_ATTEMPTS: u32 = 5;
 /// How much of a server's log a failing test prints. More would bury the test's own message.
@@ -105,15 +102,23 @@ pub(crate) fn built_program(name: &str) -> PathBuf {
     path.map_or_else(|| target_directory().join("debug").join(name), PathBuf::from)
 }
 
+/// The ringd that cargo has built with the running test, even if `RINGD_BINARY` names a release build.
+pub(crate) fn ringd_with_test_code() -> PathBuf {
+    let built = ["CARGO_BIN_EXE_ringd-under-test", "CARGO_BIN_EXE_ringd"];
+    (built.iter().find_map(std::env::var_os)).map_or_else(|| Program::Ringd.path(), PathBuf::from)
+}
+
 /// A running server, or one that was killed and can be started again on the same directory and ports.
 pub struct Server {
     program: Program,
     /// Another build of ringd than the one under test.
     ringd_binary: Option<PathBuf>,
+    /// Flags that come first, and outlast a change of `arguments`.
+    defaults: &'static [&'static str],
     arguments: Vec<String>,
     /// Flags that come last, and so replace the usual ones.
     overrides: Vec<String>,
-    directory: TempDir,
+    directory: TestDirectory,
     client_port: ReservedPort,
     peer_port: ReservedPort,
     metrics_port: ReservedPort,
@@ -121,6 +126,9 @@ pub struct Server {
     peers_at: Option<SocketAddr>,
     initial_cluster: Option<InitialCluster>,
     child: Option<Child>,
+    /// The control of the latest process.
+    control: Option<Control>,
+    holds_checkpoints: bool,
 }
 
 /// A server's initial membership settings in a multi-member cluster.
@@ -146,19 +154,24 @@ impl Server {
         Self {
             program,
             ringd_binary: None,
+            defaults: &[],
             arguments: arguments.iter().map(|argument| argument.to_string()).collect(),
             overrides: Vec::new(),
-            directory: tempfile::Builder::new()
-                .prefix("ringd-test-")
-                .tempdir_in(parent)
-                .expect("a temporary directory"),
+            directory: TestDirectory::create_in(parent).expect("a temporary directory"),
             client_port: ReservedPort::reserve(),
             peer_port: ReservedPort::reserve(),
             metrics_port: ReservedPort::reserve(),
             peers_at: None,
             initial_cluster: None,
             child: None,
+            control: None,
+            holds_checkpoints: false,
         }
+    }
+
+    pub(crate) fn with_defaults(mut self, flags: &'static [&'static str]) -> Self {
+        self.defaults = flags;
+        self
     }
 
     /// Sets the membership settings for the next startup. `members` is `--initial-cluster`.
@@ -300,8 +313,8 @@ impl Server {
             .append(true)
             .open(self.log_path())
             .expect("the server's log file");
+        self.control = Some(Control::attach(&mut command, self.holds_checkpoints));
         command
-            .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle of the log file"))
             .stderr(log);
         let child = command
@@ -313,7 +326,8 @@ impl Server {
 
     /// The command that runs `program` on this server's directory and ports, with the usual flags and its own.
     pub fn command(&self, program: Program) -> Command {
-        let binary = self.ringd_binary.clone().filter(|_| program == Program::Ringd);
+        let controllable = self.holds_checkpoints.then(ringd_with_test_code);
+        let binary = (self.ringd_binary.clone().or(controllable)).filter(|_| program == Program::Ringd);
         let mut command = bound_to_this_thread(binary.unwrap_or_else(|| program.path()));
         let (clients, peers) = (self.scheme("--cert-file="), self.scheme("--peer-cert-file="));
         command
@@ -322,6 +336,7 @@ impl Server {
             .arg(format!("--listen-client-urls={clients}://{}", self.address()))
             .arg(format!("--listen-peer-urls={peers}://{}", self.peer_address()))
             .arg("--log-level=warn")
+            .args(self.defaults)
             .args(&self.arguments);
         if clients == "https" {
             command.arg(format!("--listen-metrics-urls=http://{}", self.plain_address()));
@@ -408,7 +423,7 @@ impl Server {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        self.await_log_writer();
+        self.flush_log();
         let mut child = self.child.take().expect("the server is running");
         child.kill().expect("kill a child");
         child.wait().expect("wait for a child");
@@ -502,16 +517,30 @@ impl Server {
         self.directory.path().join("data")
     }
 
-    /// Waits until the lines that ringd has logged so far are in the file. Its writer sleeps only on an empty queue.
-    fn await_log_writer(&self) {
-        let writer = self
-            .child
-            .as_ref()
-            .and_then(|child| thread_directory(child.id(), "out-stderr"));
-        let Some(writer) = writer else { return };
-        let is_busy = |status: String| status.contains("State:\tR") || status.contains("State:\tD");
-        let is_idle = || !fs::read_to_string(writer.join("status")).is_ok_and(is_busy);
-        let _ = wait::try_within(LOG_WRITER_TIMEOUT, is_idle);
+    /// Waits until the lines that ringd has logged so far are in their files.
+    fn flush_log(&self) {
+        if let (Some(child), Some(control)) = (&self.child, &self.control) {
+            control.flush_log(child.id());
+        }
+    }
+
+    /// Holds the checkpoints that no call requests, or releases them. This lasts across restarts, and needs a build of
+    /// ringd with the feature `testing`. A checkpoint that is running goes on: see [`Self::await_idle`].
+    #[track_caller]
+    pub fn hold_checkpoints(&mut self, are_held: bool) {
+        self.holds_checkpoints = are_held;
+        if let (Some(_), Some(control)) = (&self.child, &self.control) {
+            let letter = if are_held { b'h' } else { b'r' };
+            control.await_response("ringd with the feature `testing` responds", letter, true);
+        }
+    }
+
+    /// Waits until no apply, checkpoint, removal or preallocation is running or due. This needs a build of ringd with
+    /// the feature `testing`.
+    #[track_caller]
+    pub fn await_idle(&self) {
+        let control = self.control.as_ref().expect("the server is running");
+        control.await_response("ringd with the feature `testing` has no background work", b'w', false);
     }
 
     fn log_path(&self) -> PathBuf {
@@ -520,7 +549,7 @@ impl Server {
 
     /// The server's stdout and stderr since it was first started.
     pub fn log(&self) -> String {
-        self.await_log_writer();
+        self.flush_log();
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
 
@@ -553,10 +582,8 @@ impl Drop for Server {
             let _ = child.wait();
         }
         if thread::panicking() {
-            let kept = std::env::temp_dir().join(format!("ringd-test-{}.log", self.client_port.number()));
-            let _ = fs::copy(self.log_path(), &kept);
             let (program, name, tail) = (self.program, self.name(), self.log_tail());
-            eprint!("--- {program:?} {name}, from {} ---\n{tail}", kept.display());
+            eprint!("--- {program:?} {name}, from {} ---\n{tail}", self.log_path().display());
         }
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! `RINGD_STUCK_THREADS` gives the member a directory, in which a file with the name of a thread switches the bug on.
 
-use crate::server::{Program, Server};
+use crate::TestDirectory;
+use crate::server::{Program, Server, ringd_with_test_code};
 use crate::wait;
 use std::fs;
 use std::process::Command;
-use tempfile::TempDir;
 
 /// The switch for the bug in one member.
-pub struct StuckCoreBug(TempDir);
+pub struct StuckCoreBug(TestDirectory);
 
 impl StuckCoreBug {
     /// Starts `member` with the bug switched off.
@@ -21,12 +21,8 @@ impl StuckCoreBug {
 
     /// Like [`Self::spawn`], but returns the command instead of running it.
     pub fn prepare(member: &mut Server) -> (StuckCoreBug, Command) {
-        let directory = tempfile::tempdir().unwrap();
-        // `RINGD_BINARY` may name a release build.
-        let built = ["CARGO_BIN_EXE_ringd-under-test", "CARGO_BIN_EXE_ringd"];
-        if let Some(binary) = built.iter().find_map(std::env::var_os) {
-            member.set_ringd_binary(binary.as_ref());
-        }
+        let directory = TestDirectory::create().unwrap();
+        member.set_ringd_binary(&ringd_with_test_code());
         let mut command = member.command(Program::Ringd);
         command.env("RINGD_STUCK_THREADS", directory.path());
         (StuckCoreBug(directory), command)

@@ -11,7 +11,7 @@ use ringd_proto::ringdpb::{MemberRolesRequest, MemberRolesResponse};
 use support::cluster::LOOSE;
 use support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, QUICK_ELECTIONS},
     etcd::{self, MEMBER_ADD, MEMBER_ROLES},
     exited::ProcessOutput,
     grpc::Channel,
@@ -31,7 +31,7 @@ pub fn arguments<'a>(program: Program, flags: &[&'a str]) -> Vec<&'a str> {
 
 /// Starts a cluster whose members get additional flags by their index.
 pub fn start(programs: &[Program], flags: impl Fn(usize) -> Vec<&'static str>) -> Cluster {
-    let mut cluster = Cluster::unstarted(programs, &[]);
+    let mut cluster = Cluster::unstarted(programs, &[QUICK_ELECTIONS]);
     for (at, member) in cluster.members.iter_mut().enumerate() {
         member.set_arguments(&arguments(programs[at], &flags(at)));
     }

@@ -360,7 +360,7 @@ fn rule_70_member_without_a_quorum_gives_a_snapshot_only_if_stale_data_is_allowe
     wait::until("the leader has stepped down", || {
         cluster.members[0].metrics().contains("etcd_server_has_leader 0")
     });
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = support::TestDirectory::create().expect("a directory");
     let file = scratch.path().join("saved.db").display().to_string();
     let assert_needs_the_flag = |cluster: &Cluster, member: usize| {
         let address = cluster.members[member].address();

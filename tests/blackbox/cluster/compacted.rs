@@ -38,7 +38,7 @@ fn assert_continued_by_etcd(server: &mut Server) {
 fn export_and_backup_after_a_compaction_keep_versions() {
     let mut server = Server::start(Program::Ringd, &FLAGS);
     recreate_and_compact(&server);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let (backup, mut restored) = (
         directory.path().join("backup"),
         Server::prepare(Program::Reference, &[]),
@@ -59,7 +59,7 @@ fn snapshot_after_a_compaction_keeps_versions() {
     let new = cluster.prepare_with(Program::Reference, "two", &arguments(Program::Reference, &[]));
     support::block_on(cluster.add_member(0, new, true));
     // A backup makes the checkpoint that the leader then sends.
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     bump::save(&cluster.members[0], &directory.path().join("backup"));
     cluster.members[new].spawn().expect("etcd starts");
     let learner = &cluster.members[new];

@@ -6,7 +6,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::Cluster,
     etcd::{COMPACT, DELETE_RANGE, PUT, delete, hash_at, put},
     failover::FailoverClient,
     grpc::Channel,
@@ -98,7 +98,7 @@ fn compaction_hashes_are_equal_on_all_members() {
 /// The hashes of a member that missed a compaction and caught up by snapshot: at the earlier compaction, the missed
 /// one, and the next one.
 fn hashes_after_catch_up(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
-    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10", STEADY];
+    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
     let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(async {
         cluster.transfer_leadership(0).await;

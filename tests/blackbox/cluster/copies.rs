@@ -78,7 +78,7 @@ fn restored_imported_and_replicated_copies_are_as_small_as_their_source() {
         source < (FAMILIES * PODS * 1000) as i64,
         "the source has dictionaries: {source}"
     );
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let [backup, pages] = ["backup.db", "pages"].map(|name| directory.path().join(name));
     let saved = cluster.etcdctl(&[0], &["snapshot", "save", backup.to_str().expect("UTF-8")]);
     assert_eq!(saved.code, Some(0), "{saved:?}");

@@ -15,7 +15,7 @@ use ringd_storage::wal::{self, Entry, HardState};
 
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::Cluster,
     etcd::{PUT, hash_at, put},
     grpc::{Channel, Status},
     http,
@@ -127,7 +127,7 @@ fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
 }
 
 fn start_cluster(programs: &[Program; 3], flags: &[&str]) -> Cluster {
-    Cluster::start_with(programs, &[&[STEADY], flags].concat())
+    Cluster::start_with(programs, flags)
 }
 
 const RINGD: Program = Program::Ringd;

@@ -152,7 +152,7 @@ fn rolling_restarts_turn_the_feature_off_and_on() {
 #[test]
 fn offline_commands_and_a_new_cluster_read_the_log_of_a_killed_member() {
     let (mut cluster, objects) = updated_cluster();
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     // The commit index in the WAL lags, so give it a later write.
     cluster.members[0].put("/later", "");
     cluster.members.iter_mut().for_each(Server::kill);

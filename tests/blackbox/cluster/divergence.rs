@@ -9,7 +9,7 @@ use ringd_state_machine::state::delta::{DeltaEncoder, GuardedPut};
 use crate::corruption::{append, diverge_at, diverge_with};
 use crate::repair::{corrupt_value, expect_repaired, metric};
 use support::cli::ringctl_path;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::corruption::{SMALL_BUDGET, fill};
 use support::exited::ProcessOutput;
 use support::server::Program;
@@ -32,7 +32,7 @@ fn values() -> (Vec<u8>, Vec<u8>) {
 
 /// A cluster in which member 0 leads, and the odd member has not been started on its other value yet.
 fn diverged(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[&[STEADY], flags].concat());
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], flags);
     let (wrong, right) = values();
     diverge_with(&mut cluster, 0, &right, &wrong);
     cluster
@@ -315,7 +315,7 @@ fn rule_53_tie_withholds_no_snapshot_that_the_quorum_needs() {
 
 #[test]
 fn rule_53_member_that_stopped_on_an_empty_store_before_its_compaction_does_not_differ() {
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY, SHORT_LOG[0], SHORT_LOG[1]]);
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[SHORT_LOG[0], SHORT_LOG[1]]);
     block_on(cluster.transfer_leadership(ODD));
     let revision = cluster.members[ODD].put(KEY, "value");
     compact(&cluster, revision);

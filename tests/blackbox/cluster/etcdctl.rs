@@ -10,7 +10,7 @@ use crate::names::resolver::{DnsAnswer, with_resolver};
 use support::{
     block_on,
     cli::{CliProgram, mask_after},
-    cluster::{Cluster, CommandOutput, STEADY},
+    cluster::{Cluster, CommandOutput},
     server::{Program, Server},
 };
 
@@ -39,7 +39,7 @@ struct ClusterWithIdAliases {
 
 impl ClusterWithIdAliases {
     fn start((cli, program): (CliProgram, Program)) -> Self {
-        let cluster = Cluster::start_with(&[program; 3], &[STEADY]);
+        let cluster = Cluster::of_three(program);
         let mut ids = BTreeMap::new();
         block_on(async {
             cluster.transfer_leadership(0).await;

@@ -12,7 +12,7 @@ use tokio::{
 use super::cluster_features::await_failover;
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::{Cluster, QUICK_ELECTIONS},
     etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE, get},
     grpc::Channel,
     number_from_environment,
@@ -67,7 +67,7 @@ impl Clients {
         self.tasks.push(spawn_local(async move {
             while !is_stopping.get() {
                 call(&channel, &acknowledged).await;
-                sleep(Duration::from_millis(rand::random_range(0..10))).await;
+                sleep(Duration::from_millis(support::random_below(10))).await;
             }
         }));
     }
@@ -151,7 +151,7 @@ fn three_members(flags: &[&str]) -> Cluster {
 
 #[test]
 fn no_call_fails_when_the_leader_stops() {
-    run(&mut three_members(&[STEADY]), async |cluster, leader, clients| {
+    run(&mut three_members(&[]), async |cluster, leader, clients| {
         let before = changes_by(cluster, "transfer");
         cluster.members[leader].signal("TERM");
         wait::until_async("the leader exits", async || !cluster.members[leader].is_running()).await;
@@ -165,7 +165,7 @@ fn no_call_fails_when_the_leader_stops() {
 #[test]
 fn no_call_fails_when_the_leader_is_killed() {
     run(
-        &mut three_members(&[STEADY, "--log-level=info"]),
+        &mut three_members(&["--log-level=info"]),
         async |cluster, leader, clients| {
             let before = changes_by(cluster, "gone");
             cluster.members[leader].kill();
@@ -183,18 +183,21 @@ fn no_call_fails_when_the_leader_is_killed() {
 
 #[test]
 fn no_call_fails_when_the_leader_is_frozen() {
-    run(&mut three_members(&[]), async |cluster, leader, clients| {
-        let before = changes_by(cluster, "timeout");
-        cluster.members[leader].signal("STOP");
-        outlast(clients).await;
-        assert!(changes_by(cluster, "timeout") > before);
-        cluster.members[leader].signal("CONT");
-    });
+    run(
+        &mut three_members(&[QUICK_ELECTIONS]),
+        async |cluster, leader, clients| {
+            let before = changes_by(cluster, "timeout");
+            cluster.members[leader].signal("STOP");
+            outlast(clients).await;
+            assert!(changes_by(cluster, "timeout") > before);
+            cluster.members[leader].signal("CONT");
+        },
+    );
 }
 
 #[test]
 fn no_call_fails_when_the_leader_is_cut_off() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[QUICK_ELECTIONS]);
     let proxies = PeerTrafficProxies::between(&mut cluster);
     cluster.bootstrap();
     proxies.register_processes(&cluster);
@@ -212,7 +215,7 @@ fn no_call_fails_when_the_leader_is_cut_off() {
 fn no_call_fails_when_the_leaders_disk_stalls_not_even_its_own() {
     let mounts: Option<Vec<_>> = (0..3).map(|_| PassThroughFuseMount::mount()).collect();
     let Some(mounts) = mounts else { return };
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[QUICK_ELECTIONS]);
     for (member, mount) in cluster.members.iter_mut().zip(&mounts) {
         member.set_overrides(&[format!("--data-dir={}/data", mount.path().display())]);
     }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::Cluster,
     etcd::{PUT, get, get_prefix, put},
     exited::ProcessOutput,
     grpc::Channel,
@@ -37,7 +37,7 @@ fn flags(program: Program, extra: &[&'static str]) -> Vec<&'static str> {
 #[test]
 fn last_member_forms_a_new_cluster_that_others_can_join() {
     let program = Program::subject();
-    let mut cluster = Cluster::start_with(&[program; 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(program);
     block_on(async {
         cluster.transfer_leadership(2).await;
         for key in 0..50 {

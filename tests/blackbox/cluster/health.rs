@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, QUICK_ELECTIONS},
     http,
     proxy::PeerTrafficProxies,
     server::{Program, Server},
@@ -14,7 +14,7 @@ use support::{
 /// The delay makes the time from the election until the member publishes its attributes longer than a request takes.
 #[test]
 fn member_is_healthy_only_after_it_has_published() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[QUICK_ELECTIONS]);
     let proxies = PeerTrafficProxies::between(&mut cluster);
     proxies.delay(std::time::Duration::from_millis(30));
     cluster.bootstrap();

@@ -7,7 +7,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster, LOOSE, STEADY},
+    cluster::{CLUSTER_TIMEOUT, Cluster, LOOSE, QUICK_ELECTIONS},
     etcd::{
         self, ALARM, COMPACT, HASH_KV, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_TIME_TO_LIVE, MEMBER_LIST,
         MEMBER_PROMOTE, PUT, RANGE, RANGE_STREAM, STATUS, TXN, WATCH, create_watch, get, put,
@@ -110,7 +110,7 @@ fn health(address: &str) -> Vec<String> {
 /// The responses of the last running member of three.
 async fn leaderless_responses(program: Program) -> Vec<String> {
     let mut responses = Vec::new();
-    let mut cluster = Cluster::of_three(program);
+    let mut cluster = Cluster::start_with(&[program; 3], &[QUICK_ELECTIONS]);
     cluster.transfer_leadership(1).await;
     let address = cluster.members[0].address();
     let channel = Channel::connect(&address).await.expect("a connection");
@@ -163,7 +163,7 @@ async fn leaderless_responses(program: Program) -> Vec<String> {
 
 /// The responses of a learner.
 async fn learner_responses(program: Program) -> Vec<String> {
-    let mut cluster = Cluster::start_with(&[program; 3], &[STEADY, LOOSE]);
+    let mut cluster = Cluster::start_with(&[program; 3], &[LOOSE]);
     cluster.transfer_leadership(0).await;
     let new = cluster.prepare(program, "four");
     cluster.add_member(0, new, true).await;

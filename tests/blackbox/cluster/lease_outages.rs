@@ -4,7 +4,7 @@ use futures::future::join_all;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::etcdserverpb::request_op::Request;
 use std::time::{Duration, Instant};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, QUICK_ELECTIONS};
 use support::grpc::Channel;
 use support::pass_through::PassThroughFuseMount;
 use support::server::{Program, Server};
@@ -94,7 +94,7 @@ fn rule_20_abandoned_lease_expires_beside_etcd_followers_with_slow_syncs() {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
-    let mut cluster = Cluster::unstarted(&[Program::Ringd], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd], &[QUICK_ELECTIONS]);
     for follower in 0..2 {
         // etcd maps its database into memory, which this file system does not allow.
         let wal = format!("--wal-dir={}/{follower}", files.path().display());

@@ -2,7 +2,7 @@
 
 use ringd_proto::etcdserverpb as pb;
 use std::time::Duration;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::etcd::{self, MEMBER_ADD, MEMBER_REMOVE, MOVE_LEADER, PUT};
 use support::grpc::{Channel, Status};
 use support::server::Program;
@@ -27,7 +27,7 @@ fn readiness_is_logged_only_once_there_is_a_leader() {
 /// The shutdown waits neither for the put to time out, nor for the grace period of its connection.
 #[test]
 fn shutdown_without_a_quorum_does_not_hang() {
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(Program::Ringd);
     cluster.members[1].kill();
     cluster.members[2].kill();
     let address = cluster.members[0].address();
@@ -79,7 +79,7 @@ fn shutdown_waits_for_a_quorum_that_pauses_for_less_than_the_election_timeout() 
 /// request.
 #[test]
 fn live_member_is_not_removed_right_after_another_died() {
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(Program::Ringd);
     let (mut ids, mut leader) = (Vec::new(), 0);
     block_on(async {
         for address in cluster.addresses() {

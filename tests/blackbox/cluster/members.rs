@@ -6,7 +6,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{self, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE, get},
     grpc::{Channel, Status, Stream},
     server::Program,
@@ -124,7 +124,7 @@ async fn time_to_live(channel: &Channel, id: i64) -> Result<pb::LeaseTimeToLiveR
 
 #[test]
 fn writes_watches_and_leases_work_through_every_member() {
-    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(Program::subject());
     block_on(async {
         for leader in 0..2 {
             cluster.transfer_leadership(leader).await;
@@ -169,7 +169,7 @@ fn keep_alives_at_a_follower_renew_a_lease() {
 /// Two ringd members and one etcd member lead in turn, and all see the same data.
 #[test]
 fn a_mixed_cluster_replicates_both_ways() {
-    let mut cluster = Cluster::start_with(&[Program::Ringd, Program::Reference, Program::Ringd], &[STEADY]);
+    let mut cluster = Cluster::start(&[Program::Ringd, Program::Reference, Program::Ringd]);
     block_on(async {
         for leader in [1, 0, 2] {
             cluster.transfer_leadership(leader).await;
@@ -183,7 +183,7 @@ fn a_mixed_cluster_replicates_both_ways() {
 /// The raft entry with which etcd promotes a learner lacks the member's URLs, unlike ringd's.
 #[test]
 fn etcd_leader_promotes_a_ringd_learner() {
-    let flags = ["--strict-reconfig-check=false", STEADY];
+    let flags = ["--strict-reconfig-check=false"];
     let programs = [Program::Ringd, Program::Reference, Program::Ringd];
     let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(cluster.transfer_leadership(1));

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster, LOOSE, STEADY},
+    cluster::{CLUSTER_TIMEOUT, Cluster, LOOSE},
     etcd::{RANGE, get},
     server::Program,
     wait,
@@ -53,7 +53,7 @@ fn refusals(cluster: &Cluster, member: usize) -> Vec<String> {
 
 /// Attempts promotions that fail. Returns the metrics of the leader and a follower, and the leader's log events.
 fn promotions(program: Program) -> Vec<Vec<String>> {
-    let mut cluster = Cluster::start_with(&[program; 3], &[STEADY, LOOSE]);
+    let mut cluster = Cluster::start_with(&[program; 3], &[LOOSE]);
     block_on(cluster.transfer_leadership(0));
     let unstarted = cluster.reserve(program);
     let id = format!("{:x}", block_on(cluster.add_member(0, unstarted, true)));
@@ -89,7 +89,7 @@ fn late_heartbeats_are_counted() {
 
 #[test]
 fn reads_that_lose_their_leader_are_counted() {
-    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(Program::subject());
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channel = cluster.members[1].channel().await;

@@ -4,7 +4,7 @@ use crate::cluster_features::await_failover;
 use crate::native_snapshots::received_from;
 use futures::future::join_all;
 use std::time::Duration;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::proxy::PeerTrafficProxies;
 use support::server::Program;
 use support::{block_on, incompressible, wait};
@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 1_300_000;
 
 /// RINGD_LEADER_BINARY replaces the leader's program.
 fn start(follower: Program) -> (Cluster, PeerTrafficProxies) {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd, follower, Program::Ringd], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd, follower, Program::Ringd], &[]);
     if let Some(binary) = std::env::var_os("RINGD_LEADER_BINARY") {
         cluster.members[LEADER].set_ringd_binary(binary.as_ref());
     }

@@ -10,7 +10,7 @@ use ringd_proto::health::health_check_response::ServingStatus;
 use crate::full_disk::fill;
 use crate::prefix_quotas::ringctl;
 use support::cgroup::MemoryCgroup;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::mount::MountedFileSystem;
 use support::server::{Program, Server};
 use support::{block_on, etcd, incompressible, wait};
@@ -55,7 +55,7 @@ fn assert_out_of_service(cluster: &Cluster, cause: &str) {
 
 /// Three members, the last of which have their data on `mounts`.
 fn on_volumes(mounts: &[MountedFileSystem]) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     for (member, mount) in cluster.members.iter_mut().rev().zip(mounts) {
         member.set_overrides(&[format!("--data-dir={}", mount.path().join("data").display())]);
     }
@@ -146,8 +146,8 @@ fn rule_69_lowered_memory_limit_of_a_follower_refuses_no_write() {
         return;
     };
     // Files on a tmpfs would count as memory.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let flags = [STEADY, "--memory-budget=512MiB", "--unsafe-no-fsync"];
+    let directory = support::TestDirectory::create_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let flags = ["--memory-budget=512MiB", "--unsafe-no-fsync"];
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
     cluster.configure_initial_cluster();
     let data = format!("--data-dir={}", directory.path().join("data").display());
@@ -187,7 +187,7 @@ fn rule_69_lowered_memory_limit_of_a_follower_refuses_no_write() {
 
 #[test]
 fn rule_69_alarm_does_not_outlast_the_member_that_raised_it() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     for follower in &mut cluster.members[1..] {
         follower.set_overrides(&["--quota-backend-bytes=1000000".to_string()]);
     }

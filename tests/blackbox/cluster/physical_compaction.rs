@@ -1,13 +1,13 @@
 //! A physical compaction is exempt from the request timeout only once it is applied.
 
 use ringd_proto::etcdserverpb as pb;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, QUICK_ELECTIONS};
 use support::etcd::{self, COMPACT};
 use support::{block_on, server::Program};
 
 #[test]
 fn physical_compactions_time_out_without_a_quorum() {
-    let mut cluster = Cluster::of_three(Program::Ringd);
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[QUICK_ELECTIONS]);
     block_on(async {
         let leader = cluster.leader().await;
         let channel = cluster.members[leader].channel().await;

@@ -47,7 +47,7 @@ fn assert_full(server: &Server) {
 
 #[test]
 fn commands_metrics_and_audit_log_show_a_full_prefix() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let audit = directory.path().join("audit.log");
     let audit_flag = format!("--audit-log={}", audit.display());
     let mut server = Server::start(Program::Ringd, &[SMALL[0], &audit_flag, "--metrics-prefixes=/t/b/"]);
@@ -116,7 +116,7 @@ fn quotas_survive_restarts_and_restores_and_etcd_opens_the_files() {
     assert_full(&server);
     assert!(!fits(&server, "/t/a/1", 3100), "the used allowance is stored");
 
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let (ours, theirs) = (directory.path().join("ringd.db"), directory.path().join("etcd.db"));
     bump::save(&server, &ours);
     assert_full(&restored(Program::Ringd, &ours, &[]));
@@ -141,7 +141,7 @@ fn quotas_survive_restarts_and_restores_and_etcd_opens_the_files() {
 fn members_restored_with_and_without_the_quotas_refuse_each_other() {
     let server = Server::start(Program::Ringd, &SMALL);
     fill(&server);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("ringd.db");
     bump::save(&server, &backup);
     let cluster_id = |program| {

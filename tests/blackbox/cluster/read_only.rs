@@ -156,7 +156,7 @@ fn replica_serves_reads_with_permissions_and_refuses_writes() {
     assert!(post("range").contains(r#""value":"NDk=""#));
     assert!(post("put").contains(NOT_FOR_LEARNERS));
     assert_eq!(http::request(&address, "GET", "/readyz").status, 200);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
     for command in [&["endpoint", "health"][..], &["snapshot", "save", &backup]] {
         let output = cluster.etcdctl(&[REPLICA], command);

@@ -21,7 +21,7 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// Three members that `leader` leads. RINGD_LEADER_BINARY replaces a ringd leader's program.
 fn start(leader: Program) -> (Cluster, PeerTrafficProxies) {
-    let flags = [support::cluster::STEADY, "--bcrypt-cost=4"];
+    let flags = ["--bcrypt-cost=4"];
     let mut cluster = Cluster::unstarted(&[leader, Program::Ringd, Program::Ringd], &flags);
     if let Some(binary) = std::env::var_os("RINGD_LEADER_BINARY") {
         cluster.members[LEADER].set_ringd_binary(binary.as_ref());

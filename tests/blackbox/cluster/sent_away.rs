@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use crate::backup::harness::{BackupFixture, assert_succeeds, output, ringctl};
 use crate::standby_cluster::harness::{self, Replicator};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::exited::KillOnDrop;
 use support::ports::ReservedPort;
 use support::proxy::PeerTrafficProxies;
@@ -16,7 +16,7 @@ const SMALL_QUOTA: &str = "--quota-backend-bytes=1000000";
 
 /// Three members, the last of which has a small quota and these flags.
 fn start(flags: &[String]) -> (Cluster, PeerTrafficProxies) {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     cluster.members[SICK].set_overrides(&[flags, &[SMALL_QUOTA.to_string()]].concat());
     let links = PeerTrafficProxies::start_cluster(&mut cluster);
     block_on(cluster.transfer_leadership(0));

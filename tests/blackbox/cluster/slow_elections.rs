@@ -6,7 +6,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, QUICK_ELECTIONS},
     etcd::{PUT, put},
     grpc::Channel,
     pass_through::PassThroughFuseMount,
@@ -24,7 +24,7 @@ struct SlowCluster {
 impl SlowCluster {
     fn start() -> Option<SlowCluster> {
         let mounts: Vec<_> = (0..3).map(|_| PassThroughFuseMount::mount()).collect::<Option<_>>()?;
-        let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[]);
+        let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[QUICK_ELECTIONS]);
         for (member, mount) in cluster.members.iter_mut().zip(&mounts) {
             member.set_overrides(&[format!("--wal-dir={}/wal", mount.path().display())]);
         }

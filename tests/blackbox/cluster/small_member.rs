@@ -3,7 +3,7 @@
 use ringd_proto::etcdserverpb as pb;
 
 use support::cgroup::MemoryCgroup;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::server::Program;
 use support::{block_on, etcd, wait};
 
@@ -21,8 +21,8 @@ fn rule_19_member_pauses_within_its_container_and_returns_after_a_deletion() {
         return;
     };
     // Files on a tmpfs would count as memory.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let flags = [STEADY, "--memory-budget=512MiB", "--unsafe-no-fsync"];
+    let directory = support::TestDirectory::create_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let flags = ["--memory-budget=512MiB", "--unsafe-no-fsync"];
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
     cluster.configure_initial_cluster();
     let data = format!("--data-dir={}", directory.path().join("data").display());

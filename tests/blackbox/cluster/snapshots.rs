@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{
         self, CAMPAIGN, COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, OBSERVE, PUT, RANGE,
         WATCH, delete, get, get_prefix, put,
@@ -28,7 +28,7 @@ use support::{
 };
 
 /// Keeps the log short, so that a lagging member soon needs a snapshot.
-const FLAGS: [&str; 3] = ["--snapshot-count=50", "--snapshot-catchup-entries=10", STEADY];
+const FLAGS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
 /// The number of writes while a member is down: enough for a checkpoint, which happens after a few megabytes.
 const WRITES: usize = 200;
 const VALUE_BYTES: usize = 100_000;

@@ -18,7 +18,7 @@ use support::{block_on, etcd, users, wait};
 
 /// Runs every offline command on a stopped member. Those that `is_allowed` must succeed, and the others name `cause`.
 pub fn assert_offline_commands(member: &Server, is_allowed: impl Fn(Operation) -> bool, cause: &str) {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = support::TestDirectory::create().expect("a directory");
     let (data, new) = (member.data_directory(), scratch.path());
     let (data, new) = (data.display(), new.display());
     let commands = [

@@ -3,10 +3,10 @@
 use crate::backup::harness::{assert_succeeds, output};
 use ringd_proto::etcdserverpb::request_op::Request;
 use std::fs;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::conversion::{export, switch_to_ringd};
 use support::server::{Program, Server};
-use support::{etcd, incompressible, wait};
+use support::{etcd, incompressible};
 
 /// Writes a key for each length, and returns the last revision. The values differ in only 64 bytes, like pods.
 fn write(server: &Server, prefix: &str, lengths: impl Iterator<Item = usize>) -> i64 {
@@ -38,15 +38,14 @@ fn metric(server: &Server) -> u64 {
 #[track_caller]
 fn assert_close(server: &Server, case: &str) {
     let early = metric(server);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let file = directory.path().join("snapshot");
     assert_succeeds(output(server.ringctl("snapshot save").arg(&file)));
     let real = fs::metadata(file).unwrap().len();
     let close = real..=real + real / 16 + (64 << 10);
-    let settled = wait::until(&format!("{case}: the metric is in {close:?}"), || {
-        let estimate = metric(server);
-        close.contains(&estimate).then_some(estimate).ok_or(estimate)
-    });
+    server.await_idle();
+    let settled = metric(server);
+    assert!(close.contains(&settled), "{case}: {settled} is not in {close:?}");
     println!("{case}: snapshot {real}, metric {settled}, before the checkpoint {early}");
     assert!(early >= real, "{case}: {early} < {real}");
 }
@@ -84,8 +83,6 @@ fn metric_follows_history_restarts_compactions_and_imports() {
     server.kill_and_restart();
     assert_close(&server, "crash");
     server.compact(revision);
-    // A checkpoint that began during the removal still has the records. This write makes the snapshot need a later one.
-    server.put("after", "the compaction");
     assert_close(&server, "compaction");
     server.with_channel(async |channel| channel.defragment().await);
     assert_close(&server, "defragmentation");
@@ -102,7 +99,7 @@ fn metric_follows_history_restarts_compactions_and_imports() {
 
 #[test]
 fn metric_is_right_after_a_snapshot_from_the_leader() {
-    let flags = [STEADY, "--snapshot-count=50", "--snapshot-catchup-entries=10"];
+    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
     let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &flags);
     cluster.members[2].stop();
     write(&cluster.members[0], "/pods", (0..500).map(|_| 10_000));

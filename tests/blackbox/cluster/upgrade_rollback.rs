@@ -16,7 +16,7 @@ fn copy_over(from: &Path, to: &Path) {
 fn fail_upgrade(cluster: &mut Cluster) {
     write(cluster, 0, "key/0");
     let (copy, data) = (
-        tempfile::tempdir().expect("a directory"),
+        support::TestDirectory::create().expect("a directory"),
         cluster.members[0].data_directory(),
     );
     // Pause the member so that the copy is consistent. The test `live_copy` covers torn copies.

@@ -81,7 +81,7 @@ fn member_url_validation_and_normalization_match_etcd() {
 #[test]
 fn members_are_reached_by_every_form_of_url() {
     with_resolver(|_| {
-        let sockets = tempfile::tempdir().expect("a temporary directory");
+        let sockets = support::TestDirectory::create().expect("a temporary directory");
         let socket = format!("unix:{}/a%20b-PORT", sockets.path().display());
         let mut forms = vec![
             ("http://127.0.0.1:00PORT", "HTTP://user:word@127.0.0.1:0PORT#x"),

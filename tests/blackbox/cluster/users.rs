@@ -8,7 +8,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::Cluster,
     conversion::ringctl,
     corruption::{KEY_ON_DISK, SMALL_BUDGET, fill, flip_bit},
     etcd,
@@ -137,7 +137,7 @@ async fn load(cluster: &Cluster, seed: u64, count: usize) {
 fn mixed_cluster_enforces_the_same_permissions_everywhere() {
     let cluster = Cluster::start_with(
         &[Program::Ringd, Program::Reference, Program::Ringd],
-        &["--bcrypt-cost=4", STEADY],
+        &["--bcrypt-cost=4"],
     );
     block_on(async {
         cluster.transfer_leadership(0).await;
@@ -190,7 +190,6 @@ fn learns_users(programs: [Program; 3]) {
         "--snapshot-count=50",
         "--snapshot-catchup-entries=10",
         "--bcrypt-cost=4",
-        STEADY,
     ];
     let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(async {
@@ -240,7 +239,6 @@ fn keeps_tokens(others: Program, kind: &str) {
         "--snapshot-count=50",
         "--snapshot-catchup-entries=10",
         "--bcrypt-cost=4",
-        STEADY,
     ];
     let mut cluster = Cluster::unstarted(&[others, others, Program::Ringd], &flags);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
@@ -318,7 +316,7 @@ async fn watch_own_key(channel: &Channel, name: &'static str) -> Stream {
 
 #[test]
 fn watch_at_a_lagging_member_outlasts_a_new_password_but_not_a_new_user() {
-    let cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY, "--bcrypt-cost=4"]);
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], &["--bcrypt-cost=4"]);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channels = cluster.channels().await;
@@ -368,7 +366,7 @@ fn jwts_of_unchanged_users_outlast_an_etcd_snapshot() {
 
 #[test]
 fn tokens_outlast_a_repair_of_the_page_file() {
-    let cluster = Cluster::start_with(&[Program::Ringd; 3], &["--bcrypt-cost=4", SMALL_BUDGET, STEADY]);
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], &["--bcrypt-cost=4", SMALL_BUDGET]);
     block_on(async {
         cluster.transfer_leadership(0).await;
         fill(&cluster.members[0]).await;
@@ -386,7 +384,7 @@ fn tokens_outlast_a_repair_of_the_page_file() {
 #[test]
 fn long_names_from_etcd_survive_apply_restart_export_and_import() {
     let programs = [Program::Reference, Program::Reference, Program::Ringd];
-    let mut cluster = Cluster::start_with(&programs, &["--bcrypt-cost=4", STEADY]);
+    let mut cluster = Cluster::start_with(&programs, &["--bcrypt-cost=4"]);
     let mut names = Vec::from([1002, 1003, 1024, 1025, 1026, 2000, 32_768].map(|length| "n".repeat(length)));
     names.push("n".repeat(1010) + "z");
     let expect_names = async |member: &Server| {
@@ -418,7 +416,7 @@ fn long_names_from_etcd_survive_apply_restart_export_and_import() {
                 ProcessOutput::of(ringctl(member, &["export", "--etcd-version=3.7"])).expect(0, &[]);
             }
             member.set_program(program);
-            member.set_arguments(&[STEADY]);
+            member.set_arguments(&[]);
             member.restart();
             expect_names(member).await;
         }

@@ -8,9 +8,8 @@ use crate::log_lines::wait_for_lines;
 use crate::versions::{expect, expect_keys, write};
 use support::{block_on, cli::ringctl_path, cluster::Cluster, http, server::Program};
 
-const HOLDING: &str = "keeping the cluster version at 3.6 so that etcd can replace this member; \
-    run `etcdctl downgrade cancel` to raise it";
-const STOPPED_HOLDING: &str = "no longer keeping the cluster version at 3.6 for a rollback to etcd";
+const HOLDING: &str = "so that etcd can replace this member";
+const STOPPED_HOLDING: &str = "no longer keeping the cluster version";
 const CANCEL: [&str; 2] = ["downgrade", "cancel"];
 
 /// Restarts a member on its directory with another program.

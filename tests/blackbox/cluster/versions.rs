@@ -3,7 +3,7 @@
 use ringd_proto::etcdserverpb::AlarmType;
 use support::{
     block_on,
-    cluster::{Cluster, LOOSE, STEADY},
+    cluster::{Cluster, LOOSE},
     conversion,
     etcd::{ALARM, PUT, get_prefix, put, raise_alarm},
     exited::ProcessOutput,
@@ -144,7 +144,7 @@ fn etcd_3_5_member_works_with_ringd_members() {
 
 #[test]
 fn old_etcd_with_authentication_migrates_if_all_users_have_the_role_root() {
-    let mut cluster = Cluster::start_with(&[Program::Etcd351; 3], &[STEADY, "--bcrypt-cost=4"]);
+    let mut cluster = Cluster::start_with(&[Program::Etcd351; 3], &["--bcrypt-cost=4"]);
     expect(&cluster, "3.5.0");
     let run = |cluster: &Cluster, member: usize, line: &str| {
         ProcessOutput::of(cluster.members[member].ringctl(&format!("--user=root:secret {line}")))

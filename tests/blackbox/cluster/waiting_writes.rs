@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::cluster_features::await_failover;
 use support::{
     block_on,
-    cluster::{Cluster, STEADY},
+    cluster::Cluster,
     etcd::{self, PUT, get_prefix, put},
     frames::{self, DATA, END_STREAM, RST_STREAM, RawConnection},
     grpc::{self, Channel, Status},
@@ -129,7 +129,7 @@ fn writes_given_up_in_the_sockets_of_a_frozen_leader_are_never_proposed() {
 
 /// Cuts `member` off with a put in flight whose client gives up unnoticed, and returns the response to that put.
 async fn response_after_a_partition(member: usize, loses_messages: bool) -> String {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     await_failover(&cluster, &[0, 1, 2], true);
     cluster.transfer_leadership(LEADER).await;
@@ -243,7 +243,7 @@ fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
 #[test]
 fn denied_writes_get_no_log_entry() {
     block_on(async {
-        let cluster = start(&["--bcrypt-cost=4", STEADY]).await;
+        let cluster = start(&["--bcrypt-cost=4"]).await;
         let channel = cluster.members[FOLLOWER].channel().await;
         let root = users::enable(&channel).await;
         let _: pb::AuthUserAddResponse =

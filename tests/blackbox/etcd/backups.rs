@@ -55,7 +55,7 @@ async fn read_state(channel: &Channel, revisions: &[i64]) -> (pb::RangeResponse,
 #[test]
 fn etcd_restores_from_a_ringd_backup() {
     let server = Server::subject(&["--unsafe-no-fsync"]);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
     server.with_channel(async |channel| {
         let compacted = fill(&channel).await;

@@ -93,7 +93,7 @@ fn write_file(path: &Path, buckets: &[BucketShape]) {
 
 #[test]
 fn bbolt_reads_and_modifies_files_written_by_ringd() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let shapes: &[&[BucketShape]] = &[
         &[],
         &[("key", 0, 17, 0..1)],
@@ -127,7 +127,7 @@ fn bbolt_reads_and_modifies_files_written_by_ringd() {
 
 #[test]
 fn ringd_reads_what_bbolt_wrote() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     for seed in 0..8 {
         let path = directory.path().join(format!("{seed}.db"));
         bbolt("write", &path, Some(seed));
@@ -140,7 +140,7 @@ fn ringd_reads_what_bbolt_wrote() {
 /// Tries each leaf count around the capacity of a branch page: no branch may be left with a single child.
 #[test]
 fn branch_pages_are_valid_at_split_boundaries() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let path = directory.path().join("x.db");
     for leaves in (120..128).chain(243..250) {
         // Two values of this size fill a leaf page.

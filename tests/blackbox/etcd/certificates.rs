@@ -19,7 +19,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use tempfile::TempDir;
+use support::TestDirectory;
 
 use support::{
     go,
@@ -54,11 +54,11 @@ const STRICTER_GO: &str = "only the reference's Go 1.27 refuses it, and etcd 3.7
 type Outcomes = BTreeMap<String, (bool, String)>;
 
 /// The Go helper, and the directory of certificates that it generated.
-fn generated_certificates() -> &'static (PathBuf, TempDir) {
-    static SET: OnceLock<(PathBuf, TempDir)> = OnceLock::new();
+fn generated_certificates() -> &'static (PathBuf, TestDirectory) {
+    static SET: OnceLock<(PathBuf, TestDirectory)> = OnceLock::new();
     SET.get_or_init(|| {
         let program = go::build("certificates");
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = TestDirectory::create().expect("a temporary directory");
         let generated = Command::new(&program).arg("generate").arg(directory.path()).status();
         assert!(generated.expect("the program was just built").success());
         (program, directory)

@@ -463,7 +463,7 @@ fn snapshot_streams_as_json_lines() {
         let blob = line["result"]["blob"].as_str().expect("a blob");
         file.extend(BASE64_STANDARD.decode(blob).expect("base64"));
     }
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let path = directory.path().join("backup.db");
     std::fs::write(&path, file).expect("the file");
     let mut command = Command::new(tool("reference/etcdutl"));

@@ -294,7 +294,7 @@ fn random_users_and_their_requests() {
             let (seed, count) = spec.split_once(':').expect("RINGD_USERS is seed:count");
             vec![(seed.parse().expect("a seed"), count.parse().expect("a count"))]
         }
-        Err(_) => vec![(1, COUNT), (rand::random_range(0..1 << 32), COUNT)],
+        Err(_) => vec![(1, COUNT), (support::seed(2), COUNT)],
     };
     let mut seen = BTreeSet::new();
     for (seed, count) in runs {

@@ -189,7 +189,7 @@ fn ringd_wal() -> (MemoryDisk, Writer) {
 
 #[test]
 fn etcd_reads_what_ringd_wrote() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let (mut disk, _) = ringd_wal();
     export(&disk, temporary.path());
     assert_eq!(
@@ -208,7 +208,7 @@ fn etcd_reads_what_ringd_wrote() {
 
 #[test]
 fn etcd_reads_the_records_of_version_2() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let (mut disk, mut writer) = ringd_wal();
     let delta = Entry {
         data: Bytes::from_static(b"\0 a delta entry"),
@@ -226,7 +226,7 @@ fn etcd_reads_the_records_of_version_2() {
 
 #[test]
 fn etcd_reads_padded_batches() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let mut disk = MemoryDisk::new();
     let padded = Options {
         pad_batches: true,
@@ -243,7 +243,7 @@ fn etcd_reads_padded_batches() {
 
 #[test]
 fn ringd_reads_and_appends_to_an_etcd_wal() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let theirs = temporary.path().join("theirs");
     etcd(&["write", path(&theirs), &SEGMENT.to_string(), "150"]).unwrap();
     let mut disk = import(&theirs);
@@ -263,7 +263,7 @@ fn ringd_reads_and_appends_to_an_etcd_wal() {
 
 #[test]
 fn etcd_and_ringd_append_alternately_to_one_wal() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let (disk, _) = ringd_wal();
     export(&disk, temporary.path());
     etcd(&["append", path(temporary.path()), &SEGMENT.to_string(), "2", "0", "0"]).unwrap();
@@ -291,7 +291,7 @@ fn etcd_and_ringd_append_alternately_to_one_wal() {
 
 #[test]
 fn torn_tail_of_an_etcd_wal_is_repaired() {
-    let temporary = tempfile::tempdir().unwrap();
+    let temporary = support::TestDirectory::create().unwrap();
     let theirs = temporary.path().join("theirs");
     etcd(&["write", path(&theirs), "1000000", "60"]).unwrap();
     let mut disk = import(&theirs);
@@ -317,7 +317,7 @@ fn torn_tail_of_an_etcd_wal_is_repaired() {
 
 /// Creates a WAL on a real disk, writes several segments, recovers it, appends to it, and has etcd read it.
 fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
-    let temporary = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let temporary = support::TestDirectory::create_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let directory = temporary.path().join("wal");
     let mut first = disk();
     let mut writer = wal::create(&mut first, &directory, METADATA, options()).unwrap();

@@ -181,14 +181,12 @@ fn unreadable_page_fails_only_its_request() {
     let Some(mount) = MountedFileSystem::ext4(256 << 20) else {
         return;
     };
-    let log = tempfile::tempdir().expect("a directory for the WAL");
+    let log = support::TestDirectory::create().expect("a directory for the WAL");
     block_on(async {
         let flag = format!("--wal-dir={}", log.path().join("wal").display());
         let (mut server, channel) = start_with_keys_on_disk(&mount.path(), &[&flag]).await;
         // A later write would lengthen the device again, and the lost pages would read as zeros.
-        let is_pending = |metrics: String| metrics.contains("etcd_disk_backend_commit_duration_seconds_count 0");
-        let is_stored = async || !is_pending(server.http_body("/metrics").expect("the metrics"));
-        wait::until_async("the entries of the startup are checkpointed", is_stored).await;
+        server.await_idle();
         mount.truncate_device(1 << 20);
         for _ in 0..2 {
             let status = get(&channel, "77").await.expect_err("the device is truncated");
@@ -196,8 +194,7 @@ fn unreadable_page_fails_only_its_request() {
             let names = ["snap/db", "at byte offset ", "(os error 5)"];
             assert!(names.iter().all(|part| status.message.contains(part)), "{status:?}");
         }
-        let is_logged = async || server.log().contains("failed to read a database page: read ");
-        wait::until_async("the error is logged", is_logged).await;
+        assert!(server.log().contains("failed to read a database page: read "));
         assert!(
             alarms(&channel).await.is_empty(),
             "a read error does not imply corruption"
@@ -211,9 +208,10 @@ fn unreadable_page_fails_only_its_request() {
 
 #[test]
 fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     block_on(async {
         let (mut server, channel) = start_with_keys_on_disk(directory.path(), &[]).await;
+        server.await_idle();
         let path = server.page_file();
         let file = File::options().write(true).open(&path).expect("the page file");
         let length = file.metadata().expect("its length").len();

@@ -73,7 +73,7 @@ fn overflow_the_queue(server: &Server) {
 
 #[test]
 fn full_pipe_blocks_no_call_and_no_other_output() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let file = directory.path().join("ringd.log");
     let outputs = format!("--log-outputs=stdout,stderr,{}", file.display());
     let server = Server::prepare(Program::Ringd, &[DEBUG, &outputs]);

@@ -19,7 +19,7 @@ fn check(server: &Server, flags: &[&str]) -> ProcessOutput {
 fn check_runs_beside_the_member_and_creates_no_file() {
     let server = Server::start(Program::Ringd, &[]);
     check(&server, &[]).expect(0, &["is valid"]);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let in_directory = |flag| format!("--{flag}={}/{flag}", directory.path().display());
     let mut flags = ["data-dir", "wal-dir", "log-outputs", "audit-log"]
         .map(in_directory)
@@ -119,7 +119,7 @@ fn database_without_its_wal_is_refused() {
         // etcd commits its database at the latest when it stops.
         server.stop();
         server.restart();
-        let unmounted = tempfile::tempdir().expect("a directory");
+        let unmounted = support::TestDirectory::create().expect("a directory");
         let flag = format!("--wal-dir={}", unmounted.path().display());
         check(&server, &[&flag]).expect(1, &["--wal-dir and that its volume is mounted"]);
         assert_eq!(fs::read_dir(unmounted.path()).expect("a directory").count(), 0);
@@ -130,7 +130,7 @@ fn database_without_its_wal_is_refused() {
 fn initial_snapshot_that_startup_refuses_fails_the_check_with_the_same_cause() {
     let source = Server::start(Program::Ringd, &[]);
     source.put("key", "value");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let path = directory.path().join("snapshot");
     let mut save = Command::new(support::cli::ringctl_path());
     save.args(["--endpoints", &source.address(), "snapshot", "save"])
@@ -186,7 +186,7 @@ fn expect_both_refuse(server: &Server, directory: &Path, flags: &[&str], code: i
 
 #[test]
 fn empty_flag_bootstraps_no_cluster_and_stops_no_restart() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut server = Server::prepare(Program::Ringd, &[]);
     server.set_initial_cluster("one", format!("one={}", server.peer_url()), false);
     let empty = [
@@ -209,7 +209,7 @@ fn empty_flag_bootstraps_no_cluster_and_stops_no_restart() {
 
 #[test]
 fn join_without_peers_and_etcds_data_without_an_import_are_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut server = Server::prepare(Program::Reference, &[]);
     let flags = ["--initial-cluster-state=existing"];
     expect_both_refuse(&server, directory.path(), &flags, 1, "lists no other member");

@@ -2,7 +2,6 @@
 //! under updates of large objects.
 
 use crate::ringctl::{etcdutl, ringctl, save, text};
-use rand::RngExt;
 use ringd_proto::etcdserverpb as pb;
 use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::mvccpb::Event;
@@ -150,7 +149,7 @@ async fn read_everything(server: &Server, old: i64, newest: i64) -> Vec<(&'stati
     let events = events_until(&mut watch(&channel, old).await, newest).await;
     assert!(events.iter().all(|event| event.prev_kv.is_some()));
     results.push(("watch", events.iter().flat_map(Message::encode_to_vec).collect()));
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let backup = save(server, directory.path());
     results.push(("backup", etcdutl(&["hashkv", text(&backup)]).into_bytes()));
     results.push((
@@ -206,7 +205,7 @@ fn migration_survives_kills_at_random_moments() {
     for number in OBJECTS..OBJECTS + KILLS {
         server.restart();
         block_on(async { write(&server.channel().await, number..number + 1, 0).await });
-        let delay = Duration::from_millis(rand::rng().random_range(0..150));
+        let delay = Duration::from_millis(support::random_below(150));
         println!("killing after {delay:?}");
         std::thread::sleep(delay);
         server.kill();

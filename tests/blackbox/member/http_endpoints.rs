@@ -94,12 +94,12 @@ fn alarms_fail_the_health_checks() {
 struct MultiListenerServer {
     child: Child,
     ports: [ReservedPort; 3],
-    _directory: tempfile::TempDir,
+    _directory: support::TestDirectory,
 }
 
 impl MultiListenerServer {
     fn start() -> MultiListenerServer {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = support::TestDirectory::create().expect("a directory");
         let ports = [(); 3].map(|()| ReservedPort::reserve());
         let [client, http, metrics] = ports.each_ref().map(ReservedPort::number);
         let child = Command::new(Program::Ringd.path())

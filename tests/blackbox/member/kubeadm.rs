@@ -8,7 +8,7 @@ use std::{
 };
 
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
-use tempfile::TempDir;
+use support::TestDirectory;
 
 use support::exited::KillOnDrop;
 use support::{
@@ -35,7 +35,7 @@ const FLAGS_3_6: [&str; 2] = [
 
 /// The files that kubeadm writes on a node, and the node's reserved ports.
 struct KubeadmNodeFiles {
-    directory: TempDir,
+    directory: TestDirectory,
     clients: ReservedPort,
     peers: ReservedPort,
     metrics: ReservedPort,
@@ -48,7 +48,7 @@ fn rsa_key() -> KeyPair {
 impl KubeadmNodeFiles {
     fn new() -> Self {
         let node = Self {
-            directory: tempfile::tempdir().expect("a temporary directory"),
+            directory: TestDirectory::create().expect("a temporary directory"),
             clients: ReservedPort::reserve(),
             peers: ReservedPort::reserve(),
             metrics: ReservedPort::reserve(),

@@ -62,7 +62,7 @@ struct KilledMember {
     server: Server,
     /// The start of the segment, which has all records.
     records: Vec<u8>,
-    /// The record of the WAL's end before the last put. It is empty if the program keeps none.
+    /// The record of the WAL's end before the last put.
     earlier_end: Vec<u8>,
 }
 
@@ -70,7 +70,7 @@ impl KilledMember {
     fn new() -> KilledMember {
         let mut server = Server::start(Program::Ringd, &[BUDGET]);
         assert!(server.stop().success());
-        let page_file = fs::read(server.page_file()).expect("the page file");
+        server.hold_checkpoints(true);
         server.restart();
         let end_file = server.page_file().with_file_name("wal-end");
         let read_end = || fs::read(&end_file).unwrap_or_default();
@@ -78,11 +78,10 @@ impl KilledMember {
         for number in 0..20 {
             earlier_end = read_end();
             server.put(&format!("key/{number:02}"), [b'v'; 1500]);
-            // A program without the record must fail the tests' own assertions, and so may run into this limit.
-            let _ = wait::try_within(std::time::Duration::from_secs(1), || read_end() != earlier_end);
+            wait::until("the WAL's end is recorded", || read_end() != earlier_end);
         }
         server.kill();
-        fs::write(server.page_file(), page_file).expect("the checkpoints are undone");
+        server.hold_checkpoints(false);
         let mut records = vec![0; 64 << 10];
         let segment = fs::File::open(&segments(&server)[0]).expect("the segment");
         segment.read_exact_at(&mut records, 0).expect("the records");

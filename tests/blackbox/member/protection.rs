@@ -96,7 +96,7 @@ fn cors_admits_its_origins_but_not_to_the_peer_port() {
 
 #[test]
 fn config_file_that_would_drop_a_protection_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let run = |text: &str, flags: &[&str], variables: &[(&str, &str)]| {
         fs::write(directory.path().join("file"), text).expect("a file");
         check(directory.path(), &[&["--config-file=file"], flags].concat(), variables)
@@ -135,7 +135,7 @@ fn config_file_that_would_drop_a_protection_is_refused() {
 
 #[test]
 fn misspelt_variable_that_protects_or_selects_the_data_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     // RINGD_CLIENT_CERT_AUTH is what a user would guess from the program's name.
     for (name, intended) in [
         ("ETCD_CLIENT_CERTS_AUTH", "ETCD_CLIENT_CERT_AUTH"),
@@ -227,7 +227,7 @@ fn settings_with_a_carriage_return_select_the_same_store() {
     server.wait_until_healthy().expect("it serves");
     assert!(has_key(&server) && !Path::new(&data).exists());
 
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     check(directory.path(), &["--name=a", "\r"], &[]).expect(2, &["flags may be missing", "CRLF"]);
     check(directory.path(), &["--data-dir=base\r/m1\r"], &[]).expect(2, &["--data-dir", "CRLF"]);
     check(directory.path(), &[], &[("ETCD_DATA_DIR", "\"m1\"")]).expect(2, &["ETCD_DATA_DIR", "a quote"]);
@@ -237,7 +237,7 @@ fn settings_with_a_carriage_return_select_the_same_store() {
 fn data_in_a_directory_with_a_carriage_return_is_not_left_behind() {
     let mut server = Server::start(Program::Ringd, &[]);
     server.stop();
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let copy = |from: &Path, name: &str| {
         let mut command = Command::new("cp");
         command
@@ -267,7 +267,7 @@ fn data_in_a_directory_with_a_carriage_return_is_not_left_behind() {
 #[test]
 fn fatal_signal_leaves_no_core_file() {
     for signal in ["QUIT", "ABRT"] {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = support::TestDirectory::create().expect("a directory");
         let mut server = Server::prepare(Program::Ringd, &[]);
         let original = server.command(Program::Ringd);
         let mut command = bound_to_this_thread("sh".into());
@@ -292,7 +292,7 @@ fn fatal_signal_leaves_no_core_file() {
 #[test]
 fn logs_are_private_after_a_rotation_unless_a_group_was_given_access() {
     for (before, after) in [(0o644, 0o600), (0o600, 0o600), (0o640, 0o640)] {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = support::TestDirectory::create().expect("a directory");
         let log = directory.path().join("ringd.log");
         fs::write(&log, vec![b'\n'; 1 << 20]).expect("a full log");
         fs::set_permissions(&log, fs::Permissions::from_mode(before)).expect("a mode");

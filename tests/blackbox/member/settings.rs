@@ -10,18 +10,18 @@ use std::os::unix::net::{SocketAddr, UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use support::TestDirectory;
 use support::exited::ProcessOutput;
 use support::ports::ReservedPort;
 use support::server::{Program, bound_to_this_thread};
 use support::wait;
-use tempfile::TempDir;
 
 /// Time limit for startup or shutdown.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A working directory, and the notification socket of a fake service manager.
 struct ServiceTestEnv {
-    directory: TempDir,
+    directory: TestDirectory,
     manager: UnixDatagram,
 }
 
@@ -33,7 +33,7 @@ struct RunningServer<'a> {
 
 impl ServiceTestEnv {
     fn new() -> ServiceTestEnv {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TestDirectory::create().expect("a directory");
         let manager = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
         manager
             .set_read_timeout(Some(Duration::from_millis(100)))

@@ -1,7 +1,7 @@
 //! A compressed soak test: overwrites, deletions, short-lived leases and compactions. Memory, the page file, the WAL
 //! directory and the number of file descriptors must level off.
 //!
-//! `RINGD_SOAK_SECONDS` sets the length: 120 in CI, 1800 for the whole soak.
+//! `RINGD_SOAK_SECONDS` sets the length, by default 120. `scripts/soak growth` runs it for 1800.
 
 use std::{
     cell::Cell,
@@ -257,6 +257,7 @@ fn trend_detection_finds_growth_and_ignores_noise() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn resource_usage_levels_off() {
     let length = Duration::from_secs(number_from_environment("RINGD_SOAK_SECONDS", QUICK_SECONDS));
     let arguments: &[&str] = match Program::subject() {

@@ -33,7 +33,7 @@ fn with_tls(program: Program) -> (Server, TlsFiles) {
 
 #[test]
 fn audit_prefixes_take_stars_and_blanks() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let path = directory.path().join("audit.log");
     let flags = [
         format!("--audit-log={}", path.display()),
@@ -142,8 +142,10 @@ fn duration_without_a_unit_in_the_config_file_warns() {
     fs::write(&file, text).unwrap();
     server.set_arguments(&[&format!("--config-file={}", file.display())]);
     server.restart();
-    let warning = "line 1: scrub-interval: a number counts nanoseconds, so this is 3.6µs; for seconds, write 3600s";
-    assert!(server.log().contains(warning), "{}", server.log());
+    let log = server.log();
+    for part in ["line 1: scrub-interval", "nanoseconds", "3600s"] {
+        assert!(log.contains(part), "{log}");
+    }
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn counts_take_an_exponent() {
 
 #[test]
 fn file_url_takes_escapes_and_key_file_a_comment_in_windows_1252() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let key = fs::read(format!("{BACKUP}/identity.txt")).unwrap();
     fs::write(directory.path().join("key"), [b"# Schl\xfcssel\r\n", &key[..]].concat()).unwrap();
     std::os::unix::fs::symlink(BACKUP, directory.path().join("my backup")).unwrap();

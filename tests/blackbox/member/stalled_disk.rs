@@ -101,7 +101,7 @@ fn stalled_data_directory_blocks_no_core() {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
-    let directory = tempfile::tempdir().expect("a directory for the WAL");
+    let directory = support::TestDirectory::create().expect("a directory for the WAL");
     let wal = format!("--wal-dir={}", directory.path().join("wal").display());
     // The server's log output stays off the mount.
     let data = format!("--data-dir={}", files.path().join("data").display());

@@ -24,7 +24,7 @@ fn ringd(directory: &Path) -> Command {
 
 /// Runs ringd with these flags, and asserts that it exits before it creates the data directory.
 fn refused(flags: &[&str]) -> ProcessOutput {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let exited = ProcessOutput::of({
         let mut command = ringd(directory.path());
         command.args(flags);
@@ -99,7 +99,7 @@ fn io_uring_setup_errors_name_their_cause() {
             (libc::EPERM, "1" | "2") => "sysctl kernel.io_uring_disabled=0",
             _ => expected,
         };
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = support::TestDirectory::create().expect("a directory");
         let mut command = ringd(directory.path());
         command.arg("--io-driver=io_uring");
         confined::without_io_uring(&mut command, errno);
@@ -139,7 +139,7 @@ fn port_in_use_is_detected_despite_so_reuseport() {
 
 #[test]
 fn locked_directory_is_refused() {
-    let logs = tempfile::tempdir().expect("a directory");
+    let logs = support::TestDirectory::create().expect("a directory");
     let log = format!("--wal-dir={}", logs.path().join("wal").display());
     let server = Server::start(Program::Ringd, &[&log]);
     let second = |directory: &Path, log: &str| {
@@ -151,7 +151,7 @@ fn locked_directory_is_refused() {
     let locked = "directory is locked by another ringd process";
     let exited = second(data.parent().expect("a parent"), "--wal-dir=");
     exited.expect(1, &[&format!("--data-dir: {}", data.display()), locked]);
-    let other = tempfile::tempdir().expect("a directory");
+    let other = support::TestDirectory::create().expect("a directory");
     second(other.path(), &log).expect(1, &["--wal-dir: ", locked]);
 }
 
@@ -193,7 +193,7 @@ fn unreadable_jwt_key_is_named() {
 
 #[test]
 fn directory_that_cannot_be_created_is_named() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     std::fs::write(directory.path().join("data"), "a file").expect("a file");
     let exited = ProcessOutput::of(ringd(directory.path()));
     exited.expect(1, &["--data-dir: ", "failed to create directory"]);

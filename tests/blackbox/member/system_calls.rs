@@ -101,7 +101,7 @@ fn cores_make_only_listed_calls(driver: &str) {
         let metrics = cluster.members[0].http_body("/metrics");
         metrics.is_ok_and(|metrics| metrics.contains("etcd_server_has_leader 0"))
     });
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let tracers = trace(&cluster.members[0], directory.path());
     cluster.members[1].spawn().expect("a process");
     cluster.wait();

@@ -4,12 +4,12 @@ use prost::Message;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use support::TestDirectory;
 use support::cluster::Cluster;
 use support::pass_through::PassThroughFuseMount;
 use support::server::{Program, Server};
 use support::stuck::StuckCoreBug;
 use support::{block_on, etcd, wait};
-use tempfile::TempDir;
 
 const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(400);
 /// Longer than it takes to find a stuck core.
@@ -18,12 +18,12 @@ const STALL: Duration = Duration::from_secs(4);
 /// The notification socket of a fake service manager.
 struct Manager {
     socket: UnixDatagram,
-    _directory: TempDir,
+    _directory: TestDirectory,
 }
 
 impl Manager {
     fn watch(command: &mut Command) -> Manager {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TestDirectory::create().expect("a directory");
         let path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("a socket");
         socket.set_nonblocking(true).expect("a mode");

@@ -9,7 +9,7 @@ use std::{
 
 use ringd_proto::etcdserverpb as pb;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, pki_types::ServerName};
-use tempfile::TempDir;
+use support::TestDirectory;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::{JoinHandle, LocalSet},
@@ -30,7 +30,7 @@ use support::{
 
 /// A mounted Kubernetes secret: its files are symlinks into a directory that is replaced atomically.
 struct MountedSecret {
-    directory: TempDir,
+    directory: TestDirectory,
     version: u32,
 }
 
@@ -38,7 +38,7 @@ impl MountedSecret {
     /// Creates a mounted secret with these files.
     fn mount(files: &[(&str, Vec<u8>)]) -> Self {
         let mut secret = Self {
-            directory: tempfile::tempdir().expect("a temporary directory"),
+            directory: TestDirectory::create().expect("a temporary directory"),
             version: 0,
         };
         secret.rotate(files);

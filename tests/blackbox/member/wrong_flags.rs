@@ -25,7 +25,7 @@ fn expect_refusal(server: &Server, flags: &[&str], other: &Path, expected: &str)
 
 #[test]
 fn swapped_wal_directories_change_no_file() {
-    let volume = tempfile::tempdir().expect("a directory");
+    let volume = support::TestDirectory::create().expect("a directory");
     let wals = ["a", "b", "c"].map(|name| flag("wal-dir", &volume.path().join(name)));
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     for (member, wal) in cluster.members.iter_mut().zip(&wals) {
@@ -77,7 +77,7 @@ fn shorter_wal_of_another_cluster_is_not_repaired() {
 
 #[test]
 fn moved_wal_is_missed_by_name_whatever_the_initial_flags() {
-    let volume = tempfile::tempdir().expect("a directory");
+    let volume = support::TestDirectory::create().expect("a directory");
     let wal = volume.path().join("wal");
     let mut cluster = Cluster::of_three(Program::Ringd);
     let member = &mut cluster.members[0];
@@ -97,7 +97,7 @@ fn moved_wal_is_missed_by_name_whatever_the_initial_flags() {
 
 #[test]
 fn mistyped_directory_is_not_created() {
-    let volume = tempfile::tempdir().expect("a directory");
+    let volume = support::TestDirectory::create().expect("a directory");
     let mistyped = volume.path().join("mistyped");
     let mut server = Server::start(Program::Ringd, &[]);
     server.kill();
@@ -120,7 +120,7 @@ fn mistyped_directory_is_not_created() {
 
 #[test]
 fn wal_directory_is_not_taken_for_a_new_data_directory() {
-    let volume = tempfile::tempdir().expect("a directory");
+    let volume = support::TestDirectory::create().expect("a directory");
     let mut server = Server::start(Program::Ringd, &[&flag("wal-dir", volume.path())]);
     server.put("key", "value");
     server.kill();
@@ -132,7 +132,7 @@ fn wal_directory_is_not_taken_for_a_new_data_directory() {
 
 #[test]
 fn mistyped_data_directory_keeps_the_staged_wal_of_a_conversion() {
-    let volume = tempfile::tempdir().expect("a directory");
+    let volume = support::TestDirectory::create().expect("a directory");
     let staging = volume.path().join("converting");
     fs::create_dir(&staging).expect("a directory");
     fs::write(staging.join("0000000000000000-0000000000000000.wal"), "entries").expect("a file");
@@ -143,7 +143,7 @@ fn mistyped_data_directory_keeps_the_staged_wal_of_a_conversion() {
 
 #[test]
 fn unusable_audit_log_is_refused_before_an_import() {
-    let logs = tempfile::tempdir().expect("a directory");
+    let logs = support::TestDirectory::create().expect("a directory");
     let mut server = Server::reference(&[]);
     server.stop();
     expect_refusal(&server, &[&flag("audit-log", logs.path())], logs.path(), "--audit-log");

@@ -46,8 +46,9 @@ fn proxies_and_client_recipes_of_etcd_work() {
 /// `shapes` and `hosts` have the tests below, the harness's own tests run the training of `optimize`, and scripts/soak
 /// runs `endurance`.
 #[test]
+#[ignore = "soak"]
 fn benchmarks_complete_in_their_smallest_form() {
-    let output = tempfile::tempdir().expect("a directory");
+    let output = support::TestDirectory::create().expect("a directory");
     let output = output.path().display();
     for command in [
         format!("release --only pods --only store --only three --output '{output}/r'"),
@@ -64,7 +65,7 @@ fn benchmarks_complete_in_their_smallest_form() {
 
 #[test]
 fn every_shape_of_the_sweep_gets_the_right_responses() {
-    let output = tempfile::tempdir().expect("a directory");
+    let output = support::TestDirectory::create().expect("a directory");
     let programs = r#"--only ringd --debug --ringd "$RINGD_BINARY" --loader "$LOADER""#;
     run(&format!(
         "scripts/bench shapes --scales 1 --settings follower-pod-slow {programs} --output '{}'",

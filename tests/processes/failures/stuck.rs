@@ -7,14 +7,14 @@ use ringd_proto::etcdserverpb as pb;
 use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::server::{Program, Server};
 use support::stuck::StuckCoreBug;
 use support::{block_on, etcd};
 
 /// Three members with one serve core each. The first leads, and has the bug.
 fn cluster() -> (Cluster, StuckCoreBug) {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     cluster.configure_initial_cluster();
     let bug = StuckCoreBug::spawn(&mut cluster.members[0]);
     for member in &mut cluster.members[1..] {

@@ -290,10 +290,17 @@ fn upgraded(value: fn(usize) -> Vec<u8>, quota: fn(u64) -> Option<u64>) -> LogCo
     harness.restart(boot)
 }
 
+/// A value that begins with `random_bytes` which differ for each key, and ends in zeros.
+fn random_value(key: usize, random_bytes: usize) -> Vec<u8> {
+    use rand::{Rng, SeedableRng};
+    let mut value = vec![0; VALUE_BYTES];
+    rand::rngs::StdRng::seed_from_u64(key as u64).fill_bytes(&mut value[..random_bytes]);
+    value
+}
+
 #[test]
 fn migration_of_incompressible_values_stays_within_the_quota() {
-    let random = |_| Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(VALUE_BYTES));
-    let mut harness = upgraded(random, |size| Some(size * 13 / 10));
+    let mut harness = upgraded(|key| random_value(key, VALUE_BYTES), |size| Some(size * 13 / 10));
     for key in 0..100 {
         harness.pass(TICK);
         let outcome = harness.try_put_value(UNCOMPRESSED_KEYS + key, vec![]);
@@ -305,8 +312,7 @@ fn migration_of_incompressible_values_stays_within_the_quota() {
 
 #[test]
 fn idle_member_shrinks_its_file_after_the_migration() {
-    let half_random = |_| Vec::from_iter((0..VALUE_BYTES).map(|at| if at < 1500 { rand::random() } else { 0u8 }));
-    let mut harness = upgraded(half_random, |_| None);
+    let mut harness = upgraded(|key| random_value(key, 1500), |_| None);
     harness.checkpoints_in(CHECKPOINT_INTERVAL / 2);
     let size = harness.core.pages().size();
     let in_use = harness.core.pages().size_in_use();

@@ -104,7 +104,7 @@ fn ringctl(arguments: &[&str]) -> ProcessOutput {
     ProcessOutput::of(command)
 }
 
-fn password_flag(directory: &tempfile::TempDir, password: &str) -> String {
+fn password_flag(directory: &support::TestDirectory, password: &str) -> String {
     let path = directory.path().join("password");
     fs::write(&path, password).expect("a file");
     format!("--initial-root-password-file={}", path.display())
@@ -247,7 +247,7 @@ fn list_grows_and_shrinks_and_removed_members_return() {
 
 #[test]
 fn join_without_a_certificate_needs_the_root_password() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut pods = Pods::prepare(2, &[]);
     pods.0[0].set_overrides(&[password_flag(&directory, "\u{feff}secret\r\n")]);
     pods.start(0..1, 1);
@@ -287,7 +287,7 @@ fn join_needs_a_certificate_if_clients_do() {
 
 #[test]
 fn cluster_starts_from_a_backup_once_and_members_join_by_certificate() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
     let mut source = Pods::prepare(1, &[]);
     source.start(0..1, 1);
@@ -331,7 +331,7 @@ fn cluster_starts_from_a_backup_once_and_members_join_by_certificate() {
 
 #[test]
 fn member_that_loses_one_of_its_two_volumes_replaces_itself() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let wal = directory.path().join("wal");
     let mut pods = Pods::prepare(3, &[]);
     pods.0[0].set_overrides(&[format!("--wal-dir={}", wal.display())]);
@@ -349,7 +349,7 @@ fn member_that_loses_one_of_its_two_volumes_replaces_itself() {
 
 #[test]
 fn root_password_also_applies_to_a_static_bootstrap() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let flags = [&*password_flag(&directory, "secret\n"), "--bcrypt-cost=4"];
     let pods = Pods(Cluster::start_with(&[Program::Ringd; 3], &flags).members);
     pods.ringctl(1, &["get", "colour"]).expect(1, &["user name is empty"]);
@@ -358,7 +358,7 @@ fn root_password_also_applies_to_a_static_bootstrap() {
 
 #[test]
 fn restored_root_password_is_replaced_only_on_request_and_a_mismatch_is_logged() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
     let mut pods = Pods::prepare(1, &[]);
     pods.0[0].set_overrides(&[password_flag(&directory, "secret")]);
@@ -387,7 +387,7 @@ fn restored_root_password_is_replaced_only_on_request_and_a_mismatch_is_logged()
 
 #[test]
 fn root_password_closes_an_open_cluster_but_never_opens_a_closed_one() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     for size in [1, 3] {
         let mut pods = Pods::prepare(size, &[]);
         pods.start(0..size, size);
@@ -406,7 +406,7 @@ fn root_password_closes_an_open_cluster_but_never_opens_a_closed_one() {
 
 #[test]
 fn root_password_closes_an_open_standby_cluster_once_it_is_promoted() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let source = Server::start(Program::Ringd, &[]);
     let mut pods = Pods::prepare(1, &[]);
     pods.start(0..1, 1);
@@ -437,7 +437,7 @@ fn root_password_closes_an_open_standby_cluster_once_it_is_promoted() {
 
 #[test]
 fn root_password_applies_to_a_root_without_one() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut pods = Pods::prepare(1, &[]);
     pods.start(0..1, 1);
     pods.await_voters(1);
@@ -453,7 +453,7 @@ fn root_password_applies_to_a_root_without_one() {
 
 #[test]
 fn invalid_flags_are_named() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let long = password_flag(&directory, &"x".repeat(73));
     let missing = format!("{long}.missing");
     for (flags, problem) in [

@@ -105,7 +105,7 @@ fn empty_member_that_lists_only_itself_joins_its_callers() {
 
 #[test]
 fn root_password_is_not_sent_to_callers() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut pods = Pods::grown(&[&password_flag(&directory, "secret")]);
     pods.lose(0);
     pods.start(0..1, 1);
@@ -137,7 +137,7 @@ fn record(listener: TcpListener, target: String) -> Arc<Mutex<Vec<u8>>> {
 
 #[test]
 fn join_without_tls_sends_a_proof_that_fits_no_other_member_and_no_password() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut pods = Pods::prepare(2, &[&password_flag(&directory, "correct-horse")]);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     pods.0[0].advertise_peers_at(listener.local_addr().expect("an address"));
@@ -196,7 +196,7 @@ fn second_cluster_withdraws_when_the_first_returns() {
 
 #[test]
 fn volume_of_another_time_or_member_does_not_serve() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let old = directory.path().join("old");
     let mut pods = Pods::filled(1, &[]);
     pods.0[0].stop();
@@ -244,7 +244,7 @@ fn calls_in_the_name_of_another_cluster_stop_no_member() {
 
 #[test]
 fn old_member_offers_no_recovery_beside_a_restored_cluster() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let backup = directory.path().join("backup.db");
     let mut pods = Pods::filled(3, &[]);
     pods.ringctl(0, &["snapshot", "save", &backup.to_string_lossy()])
@@ -266,7 +266,7 @@ fn old_member_offers_no_recovery_beside_a_restored_cluster() {
 
 #[test]
 fn survivor_that_lists_only_itself_recovers() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut pods = Pods::grown(&[&password_flag(&directory, "secret")]);
     (1..3).for_each(|pod| pods.lose(pod));
     pods.start(1..3, 3);

@@ -107,7 +107,7 @@ fn restore_deleted_objects(backup: &BackupFixture, request: &dyn Fn(&[&str], &st
 
 fn back_up_to_minio(program: PathBuf) {
     let mut backup = BackupFixture::new();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let certificate = self_signed(directory.path(), "/CN=127.0.0.1");
     backup.url = "s3://locked/cluster".to_string();
     backup.environment = vec![
@@ -173,7 +173,7 @@ fn sas(directory: &Path, parameters: &str, text: &str) -> String {
 #[test]
 fn backup_to_azure_works_with_a_sas_of_the_container_and_with_the_account_key() {
     confined::in_network_namespace(|| {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = support::TestDirectory::create().unwrap();
         let directory = scratch.path();
         let certificate = self_signed(directory, "/CN=bucket -addext subjectAltName=IP:127.0.0.1");
         let key = BASE64_STANDARD.encode(AZURE_KEY);
@@ -263,7 +263,7 @@ fn backup_through_googles_client_works_on_an_open_s3_server() {
 
 #[test]
 fn mistyped_url_of_a_bucket_is_not_a_directory() {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     for url in [
         "az:/container/x",
         "AZ:container",

@@ -55,8 +55,7 @@ async fn load(endpoints: Vec<String>, seed: u64, is_stopped: Arc<AtomicBool>) {
 #[test]
 fn restores_equal_the_cluster_after_kills_of_the_backup_and_the_leader() {
     let kills = number_from_environment("RINGD_BACKUP_KILLS", 4);
-    let seed = number_from_environment("RINGD_CRASH_SEED", rand::random());
-    eprintln!("RINGD_CRASH_SEED={seed}");
+    let seed = support::seed(1);
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut cluster = Cluster::of_three(Program::subject());
     let (endpoints, flags) = (

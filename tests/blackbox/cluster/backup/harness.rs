@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+use support::TestDirectory;
 use support::cluster::CommandOutput;
 use support::ports::ReservedPort;
 use support::server::{Program, Server, bound_to_this_thread, tool};
 use support::{block_on, cli::ringctl_path, http, wait};
-use tempfile::TempDir;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -51,7 +51,7 @@ pub struct BackupFixture {
     pub url: String,
     pub environment: Vec<(&'static str, String)>,
     pub flush_interval: &'static str,
-    pub scratch: TempDir,
+    pub scratch: TestDirectory,
     metrics_port: ReservedPort,
     process: Option<Child>,
 }
@@ -59,7 +59,7 @@ pub struct BackupFixture {
 impl BackupFixture {
     /// Creates a directory as the backup target, without starting a backup process.
     pub fn new() -> BackupFixture {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = TestDirectory::create().unwrap();
         BackupFixture {
             url: scratch.path().join("target").display().to_string(),
             environment: Vec::new(),

@@ -9,7 +9,7 @@ const SECRET: &str = "9N2E8TV2S6R56G66ERA0KJNJ7HJF39UGV5RAXSNPQ5AHCKC2D8DQ5W08SV
 
 #[test]
 fn secrets_in_arguments_and_key_files_are_not_echoed() {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let assert_hidden = |arguments: &[&str]| {
         let mut command = ringctl(arguments);
         command.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "key")]);

@@ -85,7 +85,7 @@ async fn tear_down(root: &Client) {
 
 #[test]
 fn a_jwt_is_replaced_when_the_auth_revision_changes() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let secret = directory.path().join("secret");
     std::fs::write(&secret, [b'k'; 64]).unwrap();
     let flag = format!("--auth-token=jwt,priv-key={},sign-method=HS256", secret.display());

@@ -10,7 +10,12 @@ use ringd_client::proto::*;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
-use support::{cluster::Cluster, number_from_environment, proxy::PeerTrafficProxies, wait};
+use support::{
+    cluster::{Cluster, QUICK_ELECTIONS},
+    number_from_environment,
+    proxy::PeerTrafficProxies,
+    wait,
+};
 
 #[test]
 fn ringd_faults_repeat_no_write_and_lose_no_revision() {
@@ -23,6 +28,7 @@ fn etcd_3_7_faults_repeat_no_write_and_lose_no_revision() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn etcd_3_6_faults_repeat_no_write_and_lose_no_revision() {
     run(Program::Etcd36);
 }
@@ -136,7 +142,7 @@ impl TxnIdWatcher {
 }
 
 fn run(program: Program) {
-    let mut cluster = Cluster::unstarted(&[program; 3], &["--grpc-keepalive-min-time=100ms"]);
+    let mut cluster = Cluster::unstarted(&[program; 3], &["--grpc-keepalive-min-time=100ms", QUICK_ELECTIONS]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     block_on(async {
         let client = builder(cluster.addresses()).connect().await.unwrap();

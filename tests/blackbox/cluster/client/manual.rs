@@ -52,7 +52,7 @@ fn examples_work_on_every_server() {
     let authority = CertificateAuthority::new("ca");
     let files = TlsFiles::of(&authority, &authority.certify("server"));
     let user = authority.certify("user");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     for (name, pem) in [
         ("ca.crt", authority.pem()),
         ("client.crt", user.certificate.pem()),

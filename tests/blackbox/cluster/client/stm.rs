@@ -3,7 +3,7 @@
 use super::*;
 use ringd_client::proto::{CompactionRequest, RangeRequest};
 use ringd_client::{Error, Isolation, Stm};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 
 const LEVELS: [Isolation; 4] = [
     Isolation::SerializableSnapshot,
@@ -113,7 +113,7 @@ async fn transfer_repeatedly(client: Client, isolation: Isolation) {
 
 #[test]
 fn concurrent_transfers_through_all_members_lose_nothing() {
-    let cluster = Cluster::start_with(&[Program::Ringd, Program::Reference, Program::Ringd], &[STEADY]);
+    let cluster = Cluster::start(&[Program::Ringd, Program::Reference, Program::Ringd]);
     block_on(async {
         let client = builder(cluster.addresses()).connect().await.unwrap();
         let tasks = LEVELS[..3]

@@ -55,7 +55,7 @@ fn a_self_signed_ca_certificate_is_accepted_only_if_trusted_valid_and_for_the_na
         let key = rcgen::KeyPair::generate().unwrap();
         (parameters.self_signed(&key).unwrap().pem(), key.serialize_pem())
     };
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let serve = |(certificate, key): &(String, String)| {
         std::fs::write(path("crt"), certificate).unwrap();

@@ -8,7 +8,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use super::clients::{CLIENTS, Clients, LEASE_TTL, Session};
 use super::control::{Control, Harms, describe, harms};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::conversion::RootUserConnection;
 use support::corruption::SMALL_BUDGET;
 use support::proxy::PeerTrafficProxies;
@@ -24,7 +24,7 @@ const HALF_HOLD: Duration = Duration::from_secs(LEASE_TTL.as_secs() / 2 + 2);
 /// A session that makes no progress for this long is stuck, not slow.
 const STUCK: Duration = Duration::from_secs(40);
 /// A slow disk or an election must not fail a call.
-const FLAGS: [&str; 4] = [STEADY, "--unsafe-no-fsync", "--bcrypt-cost=4", "--log-level=info"];
+const FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--bcrypt-cost=4", "--log-level=info"];
 
 pub struct Run {
     pub clients: Clients,

@@ -154,8 +154,8 @@ fn text(bytes: &[u8]) -> String {
 pub async fn write(load: Rc<SharedWorkloadState>, addresses: Vec<String>, at: usize) {
     let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
-        let key = format!("key/{}", rand::random_range(0..KEYS));
-        if rand::random_bool(0.7) {
+        let key = format!("key/{}", support::random_below(KEYS));
+        if support::random_below(10) < 7 {
             load.write(&mut client, key, 0, SHORT_PATIENCE).await;
         } else if let Some(rows) = load.read(&mut client, SHORT_PATIENCE).await {
             let found = rows.iter().find(|(other, _)| *other == key);

@@ -8,7 +8,12 @@ use tokio::{
 };
 
 use super::workload::ClusterWithClients;
-use support::{block_on, cluster::Cluster, proxy::PeerTrafficProxies, server::Program};
+use support::{
+    block_on,
+    cluster::{Cluster, QUICK_ELECTIONS},
+    proxy::PeerTrafficProxies,
+    server::Program,
+};
 
 /// The maximum of the random delays before a fault, and between the recovery of writes and the end of the fault.
 const DELAY_MAX_MS: u64 = 1500;
@@ -67,7 +72,7 @@ struct FaultInjector {
 
 /// Injects each fault `times` times, then checks the clients' history.
 pub fn run(faults: &[LeaderFault], times: u64) {
-    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[QUICK_ELECTIONS]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     block_on(LocalSet::new().run_until(async {
         let mut run = FaultInjector {
@@ -139,5 +144,5 @@ impl FaultInjector {
 
 /// Sleeps for a random time.
 async fn random_delay() {
-    sleep(Duration::from_millis(rand::random_range(0..DELAY_MAX_MS))).await;
+    sleep(Duration::from_millis(support::random_below(DELAY_MAX_MS))).await;
 }

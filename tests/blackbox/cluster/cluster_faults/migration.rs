@@ -50,7 +50,7 @@ fn script(signals: &Path) -> String {
 /// Migrates from `etcd`, whose cluster version is `version`, and checks the clients' history.
 pub fn run(etcd: Program, version: &'static str) {
     confined::in_network_namespace(move || {
-        let signals = tempfile::tempdir().expect("a directory");
+        let signals = support::TestDirectory::create().expect("a directory");
         let script = script(signals.path());
         let shell = thread::spawn(move || manual::run_with(etcd, &script, &[]));
         let clients = drive_clients(signals.path(), version, || shell.is_finished());

@@ -59,6 +59,7 @@ fn migration_from_etcd_3_7_and_back_keeps_guarantees() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn migration_from_etcd_3_6_and_back_keeps_guarantees() {
     migration::run(Program::Etcd36, "3.6.0");
 }

@@ -1,7 +1,7 @@
 //! Every feature at once: three members with TLS, authentication, quotas by prefix, deltas and kubeadm's flags serve
 //! updates of 10 KB on slow disks, while one member at a time is killed, frozen or corrupted.
 //!
-//! `RINGD_COMBINED_SECONDS` sets the length, though every kind of fault occurs at least once. `RINGD_COMBINED_SEED`
+//! `RINGD_COMBINED_SECONDS` sets the length, though every kind of fault occurs at least once. `RINGD_SEED`
 //! repeats the faults of a run.
 
 mod load;
@@ -156,9 +156,8 @@ impl CombinedCluster {
     }
 
     fn inject_all(&mut self, load: &Load) {
-        let seed = number_from_environment("RINGD_COMBINED_SEED", 1);
+        let seed = support::seed(1);
         let length = Duration::from_secs(number_from_environment("RINGD_COMBINED_SECONDS", 20));
-        println!("RINGD_COMBINED_SEED={seed}");
         self.await_writes(load, 2 * (load::WRITERS * load::KEYS) as u64);
         let (began, before) = (Instant::now(), load.acknowledged());
         let (mut random, mut left, mut faults, mut deltas) = (SeededRng::new(seed), Vec::new(), 0, 0);

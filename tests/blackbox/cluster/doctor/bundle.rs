@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::skipped;
 
 const SECRET: &str = "pl4nted";
@@ -90,7 +90,7 @@ fn bundle_has_no_planted_secret() {
 
 /// What [`PROBE`] reports; `None` without a browser.
 fn browse(page: &str, width: u32) -> Option<Value> {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let path = directory.path().join("index.html");
     // The policy would stop the probe, and also hide a name that became markup.
     let page = page
@@ -120,7 +120,7 @@ fn browse(page: &str, width: u32) -> Option<Value> {
 
 #[test]
 fn page_is_drawn_without_a_quorum_too_and_names_stay_text() {
-    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[]);
     let names = [MARKUP, "b", "c"];
     let urls = names
         .iter()

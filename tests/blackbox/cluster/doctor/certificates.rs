@@ -3,7 +3,7 @@
 use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, STRICT};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use support::certificates::{CertificateAndKey, CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::server::Program;
 
 /// A CA, and for each member its own files.
@@ -63,7 +63,7 @@ fn renewal_that_peers_would_reject_is_found_until_it_is_corrected() {
     for program in [RINGD, ETCD] {
         let pki = PeerPki::new(3);
         pki.renew(1);
-        let mut cluster = pki.unstarted(&[program; 3], &[STEADY]);
+        let mut cluster = pki.unstarted(&[program; 3], &[]);
         cluster.bootstrap();
         cluster.wait();
         let without_ca = Ringctl::at_all(&cluster);

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, SystemTime};
 use support::certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::exited::KillOnDrop;
 use support::server::Server;
 use support::wait;
@@ -147,7 +147,7 @@ fn each_setting_that_differs_is_named_and_another_spelling_is_not() {
     );
     let ringctl = Ringctl::at(&cluster.members[0]);
     let mut restart = |flags: &str| {
-        let flags = Vec::from_iter(flags.split_whitespace().chain([STEADY]).map(String::from));
+        let flags = Vec::from_iter(flags.split_whitespace().map(String::from));
         cluster.members[2].set_overrides(&flags);
         cluster.members[2].restart_cleanly();
     };

@@ -1,6 +1,6 @@
 //! Standby clusters and continuous backups, whose processes alone know their lag.
 
-use super::harness::{DOCTOR, RINGD, Ringctl, start};
+use super::harness::{DOCTOR, PATIENT, RINGD, Ringctl, start};
 use crate::standby_cluster::harness::Replicator;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -12,14 +12,17 @@ fn standby_cluster_passes_only_by_its_replicators_word() {
     let replicator = Replicator::synced(&source.members[0], &standby.members[0], "");
     let url = format!("--copy-urls={}", replicator.metrics_address());
     let at_source = Ringctl::at(&source.members[0]).with(&url);
-    at_source.prints(DOCTOR, 0, &["31 checks passed"]);
+    let passes_copies = |ringctl: &Ringctl| {
+        ringctl.prints(DOCTOR, 0, &["No findings"]);
+        let report = ringctl.with(PATIENT).json(DOCTOR);
+        assert!(report["passed"].to_string().contains("\"copies\""), "{report}");
+    };
+    passes_copies(&at_source);
     let at_standby = Ringctl::at(&standby.members[0]);
     at_standby.finds(&["The cluster is a standby", "follows all keys"]);
     let at_standby = at_standby.with("--skip=role");
     at_standby.prints(DOCTOR, 2, &["UNCHECKED copies", "--copy-urls"]);
-    at_standby
-        .with(&url)
-        .prints(DOCTOR, 0, &["30 checks passed, 1 skipped"]);
+    passes_copies(&at_standby.with(&url));
     drop(standby);
     at_source.finds(&["takes no batches"]);
     drop(replicator);

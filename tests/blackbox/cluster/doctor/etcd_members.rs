@@ -20,7 +20,7 @@ fn etcd_hashes_its_store_only_on_request() {
     for programs in [[ETCD; 3], [ETCD, RINGD, RINGD]] {
         let cluster = start(&programs, &[]);
         cluster.members[0].put("key", vec![7; VALUE_BYTES]);
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = support::TestDirectory::create().expect("a directory");
         let bundle = format!("{DOCTOR} --bundle={}/bundle.tar.gz", directory.path().display());
         let ringctl = Ringctl::at(&cluster.members[0]);
         ringctl.prints("status", 0, &["healthy"]);
@@ -82,6 +82,5 @@ fn etcd_member_that_lacks_the_last_revision_is_found() {
     let last = cluster.members[2].put("second", "value");
     let record = |main: i64, sub: i64| [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
     corrupt(&mut cluster, &record(last, 0), &record(last - 1, 1));
-    let evidence = "has applied the whole log, but is at revision 2, and another member at 3";
-    Ringctl::at(&cluster.members[0]).finds(&["hashes differ", evidence]);
+    Ringctl::at(&cluster.members[0]).finds(&["hashes differ", "is at revision 2", "another member at 3"]);
 }

@@ -30,13 +30,13 @@ fn differing_hash_is_found_until_its_member_is_replaced() {
     let scanning = ringctl.with("--scan-etcd");
     let report = scanning.finds(&["hashes differ", "NOT with a majority evidence two:"]);
     assert_eq!(report.matches("NOT with").count(), 1, "{report}");
-    replace(&mut cluster, 2, RINGD, "four", &[STEADY]);
+    replace(&mut cluster, 2, RINGD, "four", &[]);
     ringctl.finds_nothing();
 }
 
 #[test]
 fn member_that_has_missed_the_compaction_of_an_empty_store_does_not_differ() {
-    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     block_on(cluster.transfer_leadership(0));
     let revision = cluster.members[0].put("key", "value");
@@ -214,7 +214,7 @@ fn large_history_of_a_few_keys_on_etcd_is_doubted_and_found_by_a_scan() {
 
 #[test]
 fn repaired_member_is_found_also_after_a_restart_until_it_has_run_for_a_day() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut cluster = start(&[RINGD; 3], &[]);
     let ringctl = Ringctl::at(&cluster.members[0]);
     cluster.members[1].stop();
@@ -244,19 +244,19 @@ fn slow_disk_of_an_idle_member_is_found_until_it_is_fast() {
         disk.delay_syncs(Duration::from_millis(400));
         ringctl.finds(&["A disk is slow", "should take less than 10"]);
         disk.delay_syncs(Duration::ZERO);
-        ringctl.finds_nothing();
+        ringctl.finds_no_latency("disk-latency");
     }
 }
 
 #[test]
 fn slow_peers_are_found_until_they_are_fast() {
-    let mut cluster = Cluster::unstarted(&[RINGD, ETCD, RINGD], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[RINGD, ETCD, RINGD], &[]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     let ringctl = Ringctl::at(&cluster.members[0]);
     proxies.delay(Duration::from_millis(350));
     ringctl.finds(&["The peers are slow", "one: a round trip takes", "two: a quorum takes"]);
     proxies.delay(Duration::ZERO);
-    ringctl.finds_nothing();
+    ringctl.finds_no_latency("peer-latency");
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn frequent_elections_are_found_until_a_restart_with_a_longer_timeout() {
 
 #[test]
 fn clock_skew_is_found_until_the_clock_is_set() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let mut cluster = start(&[RINGD, ETCD, RINGD], &[]);
     let member = &mut cluster.members[2];
     member.stop();

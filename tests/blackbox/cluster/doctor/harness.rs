@@ -1,9 +1,10 @@
 //! Runs ringctl against one member.
 
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::process::Command;
 use support::cli::ringctl_path;
-use support::cluster::{Cluster, CommandOutput, STEADY};
+use support::cluster::{Cluster, CommandOutput};
 use support::server::{Program, Server};
 use support::wait;
 
@@ -12,6 +13,11 @@ pub const ETCD: Program = Program::Reference;
 pub const DOCTOR: &str = "doctor --duration=200ms";
 pub const STRICT: &str = "doctor --duration=200ms --strict --scan-etcd";
 pub const PATIENT: &str = "--command-timeout=60s";
+
+/// These rightly report a machine on which other tests run. `slow_writes` has the machine to itself, and tests them.
+const LATENCY_CHECKS: [&str; 4] = ["write-latency", "cpu-latency", "disk-latency", "peer-latency"];
+/// How many runs in a row must be clean, once the first is.
+const CLEAN_RUNS: usize = 3;
 
 /// Why checks do not run on a healthy etcd.
 const HIDDEN_BY_ETCD: [&str; 3] = [
@@ -22,7 +28,7 @@ const HIDDEN_BY_ETCD: [&str; 3] = [
 
 /// Also for one member, because a plain [`Server`] advertises ports that are not its own.
 pub fn start(programs: &[Program], flags: &[&str]) -> Cluster {
-    Cluster::start_with(programs, &[&[STEADY], flags].concat())
+    Cluster::start_with(programs, flags)
 }
 
 /// The connection flags of a ringctl.
@@ -73,17 +79,23 @@ impl Ringctl {
         output.out
     }
 
-    /// Repeats a command until it has this exit code and all these texts, wherever its lines are wrapped.
+    /// Repeats a command until it has this exit code and all these texts, wherever its lines are wrapped. A doctor
+    /// that has exited with 0 must then do so again, unless it finds that this machine is slow.
     #[track_caller]
     pub fn prints(&self, line: &str, code: i32, texts: &[&str]) -> String {
-        wait::until(&format!("{line} prints {texts:?}"), || {
+        let words = wait::until(&format!("{line} prints {texts:?}"), || {
             let output = self.run(line);
             let fits = |line: &str| line.chars().count() <= 80 && !line.contains(char::is_control);
             assert!(output.out.lines().all(fits), "{}", output.out);
             let words = Vec::from_iter(output.out.split_whitespace().chain(output.error.split_whitespace())).join(" ");
             let is_expected = output.code == Some(code) && texts.iter().all(|text| words.contains(text));
             is_expected.then_some(words).ok_or(output)
-        })
+        });
+        if code == 0 && [DOCTOR, STRICT].contains(&line) {
+            let unhurried = self.with(&format!("--skip={}", LATENCY_CHECKS.join(",")));
+            (1..CLEAN_RUNS).for_each(|_| drop(unhurried.ok(line)));
+        }
+        words
     }
 
     pub fn json(&self, line: &str) -> Value {
@@ -117,26 +129,57 @@ impl Ringctl {
         }
     }
 
-    /// Waits until all checks pass, but for those that cannot run on etcd.
+    /// The names of all checks, from the refusal of one that does not exist.
+    fn checks(&self) -> BTreeSet<String> {
+        let error = self.run("doctor --skip=unknown").error;
+        let (_, names) = error.split_once("is none of ").expect("a list of the checks");
+        BTreeSet::from_iter(names.split(',').map(|name| name.trim().to_string()))
+    }
+
+    /// Runs the doctor once. All checks must pass, but for those of latencies and those that cannot run on etcd.
+    fn examine(&self, checks: &BTreeSet<String>) -> Result<(), String> {
+        let json = self.with("--write-out=json");
+        let output = json.with(&format!("--skip={}", LATENCY_CHECKS.join(","))).run(STRICT);
+        let report: Value = serde_json::from_str(&output.out).map_err(|_| format!("{output:?}"))?;
+        let list = |name: &str| report[name].as_array().expect("a list");
+        let has_etcd = || self.with(PATIENT).run("status").out.contains(" etcd 3.");
+        let is_of_etcd = |gap: &Value| {
+            HIDDEN_BY_ETCD
+                .iter()
+                .any(|cause| gap["cause"].to_string().contains(cause))
+        };
+        // Without a replicator or a backup, `copies` has no subject.
+        let is_excused = |check: &str| check == "copies" || LATENCY_CHECKS.contains(&check);
+        let has_passed = |check: &String| is_excused(check) || list("passed").iter().any(|passed| passed == check);
+        let is_expected = match output.code {
+            Some(0) => checks.iter().all(has_passed),
+            Some(2) => list("unchecked").iter().all(is_of_etcd) && has_etcd(),
+            _ => false,
+        };
+        is_expected.then_some(()).ok_or(output.out)
+    }
+
+    /// Waits until a cure or the startup has taken effect. From then on, every run of the doctor must be clean.
     #[track_caller]
     pub fn finds_nothing(&self) {
-        wait::until("the doctor finds nothing", || {
-            let output = self.with("--write-out=json").run(STRICT);
-            let report: Value = serde_json::from_str(&output.out).map_err(|_| format!("{output:?}"))?;
-            let list = |name: &str| report[name].as_array().expect("a list");
-            let has_etcd = || self.with(PATIENT).run("status").out.contains(" etcd 3.");
-            let is_of_etcd = |gap: &Value| {
-                HIDDEN_BY_ETCD
-                    .iter()
-                    .any(|cause| gap["cause"].to_string().contains(cause))
-            };
-            let is_expected = match output.code {
-                Some(0) => list("passed").len() == 30,
-                Some(2) => list("unchecked").iter().all(is_of_etcd) && has_etcd(),
-                _ => false,
-            };
-            is_expected.then_some(()).ok_or(output.out)
+        let checks = self.checks();
+        wait::until("the doctor finds nothing", || self.examine(&checks));
+        for _ in 1..CLEAN_RUNS {
+            if let Err(report) = self.with(PATIENT).examine(&checks) {
+                panic!("a finding follows a clean run: {report}");
+            }
+        }
+    }
+
+    /// As `finds_nothing`, after waiting until this check of a latency passes.
+    #[track_caller]
+    pub fn finds_no_latency(&self, check: &str) {
+        wait::until(&format!("{check} passes"), || {
+            let report = self.json(DOCTOR);
+            let passed = report["passed"].as_array().expect("a list");
+            passed.iter().any(|name| name == check).then_some(()).ok_or(report)
         });
+        self.finds_nothing();
     }
 
     /// Enables authentication, and returns root's ringctl.

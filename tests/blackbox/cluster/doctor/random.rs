@@ -1,7 +1,7 @@
 //! The doctor's promise from the other side. Each round makes random mistakes on a new cluster. If the doctor passes
 //! it, each member in turn is stopped and restarted, and the cluster must take writes throughout.
 //!
-//! `RINGD_DOCTOR_ROUNDS` sets the number of rounds, and `RINGD_DOCTOR_SEED` the seed of the first.
+//! `RINGD_DOCTOR_ROUNDS` sets the number of rounds, and `RINGD_SEED` the seed of the first.
 //! `RINGD_DOCTOR_ETCD=1` mixes etcd members in. `RINGD_DOCTOR_MISTAKES`, such as `Fence,Kill`, makes those the harmful
 //! ones, one a round.
 
@@ -238,7 +238,7 @@ impl Round {
 fn cluster_that_the_doctor_passes_survives_the_restart_of_each_member() {
     support::confined::raise_descriptor_limit();
     // The default rounds have a wrong peer URL with a cut, a fence, and two clusters that the doctor passes.
-    let first = number_from_environment("RINGD_DOCTOR_SEED", 23);
+    let first = support::seed(23);
     let chosen = std::env::var("RINGD_DOCTOR_MISTAKES").unwrap_or_default();
     let named = |name: &str| {
         HARMFUL
@@ -260,7 +260,7 @@ fn cluster_that_the_doctor_passes_survives_the_restart_of_each_member() {
         let is_harmless = mistakes.is_empty();
         mistakes.extend((0..2).map(|_| (round.pick(&HARMLESS), round.pick(&[0, 1, 2]))));
         mistakes.sort();
-        eprintln!("RINGD_DOCTOR_SEED={seed}: {mistakes:?}");
+        eprintln!("RINGD_SEED={seed}: {mistakes:?}");
         for (mistake, member) in mistakes {
             round.make(mistake, member);
         }

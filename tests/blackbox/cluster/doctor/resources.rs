@@ -8,9 +8,10 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 use support::clock;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::mount::MountedFileSystem;
 use support::pass_through::PassThroughFuseMount;
+use support::server::Server;
 
 #[test]
 fn nearly_full_disk_is_found_and_is_the_nearest_limit() {
@@ -55,7 +56,7 @@ fn nearly_full_index_is_found_and_is_the_nearest_limit() {
 
 #[test]
 fn descriptors_that_run_out_are_found() {
-    let mut cluster = Cluster::unstarted(&[RINGD], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[RINGD], &[]);
     cluster.configure_initial_cluster();
     let command = cluster.members[0].command(RINGD);
     // The member inherits 500 descriptors, so that the doctor's own few make no difference.
@@ -96,7 +97,7 @@ fn stalled_disk_is_found_although_reads_are_confirmed() {
 
 #[test]
 fn scrub_is_overdue_after_a_day_unless_it_is_disabled() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     for (flag, code, expected) in [("12h", 1, "A scrub is overdue"), ("0s", 0, "No findings")] {
         let mut cluster = start(&[RINGD], &[&format!("--scrub-interval={flag}")]);
         let member = &mut cluster.members[0];
@@ -115,7 +116,12 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
     let Some(disk) = PassThroughFuseMount::mount() else {
         return;
     };
-    let mut cluster = Cluster::unstarted(&[ETCD], &[&format!("--wal-dir={}/wal", disk.path().display())]);
+    // Not a prepared member, whose election timeout would be on its command line.
+    let members = vec![Server::prepare(
+        ETCD,
+        &[&format!("--wal-dir={}/wal", disk.path().display())],
+    )];
+    let mut cluster = Cluster { members };
     cluster.configure_initial_cluster();
     let mut command = cluster.members[0].command(ETCD);
     command.env("ETCD_ELECTION_TIMEOUT", "10000");
@@ -147,7 +153,10 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
 fn healthy_etcd_exits_with_0_unless_the_doctor_is_strict() {
     for programs in [&[ETCD][..], &[ETCD, RINGD, ETCD]] {
         // Without flags, the election timeout is not visible either.
-        let cluster = Cluster::start(programs);
+        let members = Vec::from_iter(programs.iter().map(|program| Server::prepare(*program, &[])));
+        let mut cluster = Cluster { members };
+        cluster.bootstrap();
+        cluster.wait();
         let ringctl = Ringctl::at(&cluster.members[0]).with("--skip=elections");
         let line = "Not visible on etcd or an older ringd: disk-space,";
         let report = ringctl.prints(DOCTOR, 0, &[line, "No findings in what is visible"]);

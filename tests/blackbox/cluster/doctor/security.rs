@@ -4,7 +4,7 @@ use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, start};
 use crate::backup::harness::{assert_succeeds, output, ringctl};
 use std::time::{Duration, SystemTime};
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::confined::in_network_namespace;
 use support::server::{Program, Server};
 
@@ -25,7 +25,7 @@ fn listen_everywhere(member: &mut Server, scheme: &str, flags: &[String]) {
             address.replace("127.0.0.1", "0.0.0.0")
         )
     };
-    member.set_arguments(&[&[STEADY, "--bcrypt-cost=4"], &as_args(flags)[..]].concat());
+    member.set_arguments(&[&["--bcrypt-cost=4"], &as_args(flags)[..]].concat());
     member.set_overrides(&[flag("client", member.address()), flag("peer", member.peer_address())]);
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 use support::cgroup::CpuCgroup;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::exited::KillOnDrop;
 use support::mount::MountedFileSystem;
 use support::pass_through::PassThroughFuseMount;
@@ -47,7 +47,7 @@ impl Rig {
     /// Only the means for this cause are set up, since they are slow themselves.
     fn start(cause: Option<Cause>) -> Option<Rig> {
         let volume = MountedFileSystem::tmpfs(2 << 30)?;
-        let mut cluster = Cluster::unstarted(&[RINGD; 3], &[STEADY]);
+        let mut cluster = Cluster::unstarted(&[RINGD; 3], &[]);
         let mut disks = Vec::new();
         let mut cgroups = Vec::new();
         let proxies = (cause == Some(Cause::Network)).then(|| PeerTrafficProxies::between(&mut cluster));

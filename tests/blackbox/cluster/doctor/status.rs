@@ -5,7 +5,7 @@ use ringd_proto::ringdpb::standby_change_request::Action;
 use ringd_proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
 use std::io::Write;
 use support::cli::CliProgram;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::exited::ProcessOutput;
 use support::ports::ReservedPort;
 use support::server::{Program, Server};
@@ -125,7 +125,7 @@ fn no_check_passes_for_members_that_die_during_the_examination() {
 fn learner_finds_the_cluster_and_does_not_count_for_the_margin() {
     let mut cluster = start(&[RINGD], &[]);
     let ringctl = Ringctl::at(&cluster.members[0]);
-    let new = cluster.prepare_with(ETCD, "new", &[STEADY]);
+    let new = cluster.prepare(ETCD, "new");
     ringctl.ok(&format!(
         "member add new --learner --peer-urls={}",
         cluster.members[new].peer_url()
@@ -179,7 +179,7 @@ fn features_fences_and_the_source_of_a_standby_are_shown() {
 fn port_for_grpc_alone_gives_a_status_and_the_doctor_needs_the_metrics_urls() {
     let port = ReservedPort::reserve();
     let url = format!("http://127.0.0.1:{}", port.number());
-    let mut cluster = Cluster::unstarted(&[RINGD], &[STEADY, &format!("--listen-client-http-urls={url}")]);
+    let mut cluster = Cluster::unstarted(&[RINGD], &[&format!("--listen-client-http-urls={url}")]);
     cluster.bootstrap();
     let ringctl = Ringctl::at(&cluster.members[0]);
     ringctl.prints("status", 0, &["leader healthy"]);

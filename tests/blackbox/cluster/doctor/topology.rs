@@ -3,7 +3,7 @@
 use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, STRICT, start};
 use ringd_proto::etcdserverpb as pb;
 use std::fs;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::proxy::PeerTrafficProxies;
 use support::server::Server;
 use support::{block_on, etcd, wait};
@@ -26,7 +26,7 @@ pub fn restart_empty_and_alone(member: &mut Server) {
 #[test]
 fn three_restores_with_the_default_flags_are_three_clusters() {
     let mut cluster = start(&[RINGD; 3], &[]);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let snapshot = directory.path().join("snapshot.db").display().to_string();
     Ringctl::at(&cluster.members[0]).ok(&format!("snapshot save {snapshot}"));
     for member in &mut cluster.members {
@@ -73,7 +73,7 @@ fn member_that_restarted_empty_and_alone_is_no_second_leader() {
 #[test]
 fn link_between_followers_costs_the_margin_until_it_is_healed() {
     for program in [RINGD, ETCD] {
-        let mut cluster = Cluster::unstarted(&[program; 3], &[STEADY]);
+        let mut cluster = Cluster::unstarted(&[program; 3], &[]);
         let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
         block_on(cluster.transfer_leadership(0));
         let ringctl = Ringctl::at(&cluster.members[0]);
@@ -163,7 +163,7 @@ fn config_file_that_would_spoil_the_next_start_is_found() {
 #[test]
 fn survivor_of_a_lost_quorum_is_named_without_a_login() {
     for program in [RINGD, ETCD] {
-        let mut cluster = Cluster::unstarted(&[program; 5], &[STEADY, "--bcrypt-cost=4"]);
+        let mut cluster = Cluster::unstarted(&[program; 5], &["--bcrypt-cost=4"]);
         let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
         block_on(cluster.transfer_leadership(2));
         let survivor = format!("{:x}", block_on(cluster.id(1)));

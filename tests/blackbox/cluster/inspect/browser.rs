@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use std::net::TcpStream;
 use std::process::Stdio;
+use support::TestDirectory;
 use support::exited::KillOnDrop;
 use support::server::bound_to_this_thread;
 use support::{skipped, wait};
-use tempfile::TempDir;
 use tungstenite::{Message, WebSocket};
 
 const PROGRAMS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
@@ -23,13 +23,13 @@ pub struct Browser {
     /// The URLs that the page has requested.
     pub requests: Vec<String>,
     process: KillOnDrop,
-    _profile: TempDir,
+    _profile: TestDirectory,
 }
 
 impl Browser {
     /// Reports a skipped test if no browser is installed.
     pub fn start() -> Option<Browser> {
-        let profile = tempfile::tempdir().unwrap();
+        let profile = TestDirectory::create().unwrap();
         let is_root = rustix::process::geteuid().is_root();
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut programs = std::env::split_paths(&path).flat_map(|folder| PROGRAMS.map(|name| folder.join(name)));
@@ -174,7 +174,8 @@ impl Drop for Browser {
     fn drop(&mut self) {
         let close = json!({"id": 0, "method": "Browser.close"});
         if self.socket.send(Message::text(close.to_string())).is_ok() {
-            let _ = wait::try_within(wait::LIMIT, || self.process.0.try_wait().ok().flatten());
+            let exited = wait::try_within(wait::LIMIT, || self.process.0.try_wait().ok().flatten());
+            assert!(exited.is_ok() || std::thread::panicking(), "the browser does not exit");
         }
     }
 }

@@ -50,7 +50,7 @@ fn changes_are_complete_across_pages_for_every_pair_of_sources() {
         let keys = (0..2600).step_by(2).map(|number| format!("/a/{number:04}"));
         put_all(&server, keys.map(|key| (key.into(), "old".into())));
         let since = put(&server, "/a/kept", "");
-        let scratch = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let scratch = [(); 2].map(|()| support::TestDirectory::create().unwrap());
         let earlier = save(&server, scratch[0].path());
         let expected = churn(&server);
         let later = save(&server, scratch[1].path());
@@ -77,7 +77,7 @@ fn level_of_a_comparison_has_each_name_of_both_states_once() {
         let small = (0..230).flat_map(|number| keys(&format!("n{number:03}"), 1));
         put_all(&server, small.chain(keys("gone", 1200)).chain(keys("kept", 1200)));
         let since = put(&server, "/a/key", "");
-        let scratch = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let scratch = [(); 2].map(|()| support::TestDirectory::create().unwrap());
         let earlier = save(&server, scratch[0].path());
         put_all(&server, keys("created", 1200));
         for prefix in ["/a/gone/", "/a/key", "/a/n1"] {
@@ -136,7 +136,7 @@ fn page_lists_changes_and_its_commands_undo_them() {
     put(&server, "/s*/gone", "last words");
     put(&server, "/s*/password", "hunter1");
     let since = put(&server, "/shop/other", "old");
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     put(&server, "/s*/web", object("friday", 2));
     put(&server, "/s*/password", "hunter2");
@@ -218,7 +218,7 @@ fn deleted_prefix_is_chosen_and_restored_alone_after_a_compaction() {
     let server = Server::subject(&[]);
     put(&server, "/ns/gone/key", "last words");
     put(&server, "/ns/gone/other", "");
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     call(&server, DeleteRangeRequest::prefix("/ns/gone/"));
     put_all(

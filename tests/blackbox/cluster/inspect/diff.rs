@@ -100,7 +100,7 @@ fn any_two_kinds_of_sources_give_the_same_differences() {
 fn revisions_versions_and_leases_differ_only_on_request() {
     let server = Server::subject(&[]);
     let (old, new) = (write_old_state(&server), write_new_state(&server));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     for source in ["cluster", &snapshot] {
         let line = format!("{source}@{old} {source} --prefix=/app/rewritten");
@@ -141,7 +141,7 @@ fn prefixes_and_namespaces_select_the_same_keys_of_a_cluster_and_a_file() {
         "/registry/secrets/team/s",
     ];
     put_all(&server, keys.map(|key| (key.into(), b"v".to_vec())));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     for source in ["cluster", &snapshot] {
         for (flags, selected) in [
@@ -174,7 +174,7 @@ fn page_of_large_values_is_read_again_in_parts() {
     for number in 1100..1130 {
         put(&server, &key(number), vec![number as u8; 100_000]);
     }
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let line = format!("{} cluster --max-recv-bytes=500000", save(&server, scratch.path()));
     let changed = [0, 499, 500, 1129, 1199].map(key);
     for key in &changed {
@@ -190,7 +190,7 @@ fn live_revision_is_fixed_and_its_compaction_is_a_failure() {
     let server = Server::subject(&[]);
     let key = |number: usize| format!("/k/{number:0>400}");
     put_all(&server, (0..3000).map(|number| (key(number).into(), b"v".to_vec())));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let line = format!("diff {}@1 cluster", save(&server, scratch.path()));
     let interrupted_by = |change: &str| {
         let mut command = command(&server, &line);
@@ -314,7 +314,7 @@ fn every_failure_exits_with_2() {
     let server = Server::subject(&[]);
     let old = write_old_state(&server);
     printed(&server, &format!("compaction {old}"));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     for (line, cause) in [
         ("cluster", "takes two sources"),
@@ -360,7 +360,7 @@ fn every_failure_exits_with_2() {
 #[test]
 fn progress_names_the_file_that_is_read() {
     let server = Server::subject(&[]);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let result = run(&server, &format!("diff cluster {}", save(&server, scratch.path())));
     assert!(result.error.starts_with("Reading B\n"), "{result:?}");
 }

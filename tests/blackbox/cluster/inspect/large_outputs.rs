@@ -34,7 +34,7 @@ fn near_the_end(mut command: Command, length: usize, file: &str, name: &str) -> 
 fn files_are_printed_like_the_cluster_without_reading_a_page_for_each_key() {
     let mut server = sole_member(Program::Ringd, &[]);
     fill(&server, 12_000, |number| [0, 100, 512, 513, 1500][number % 5]);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     let lines = [
         "get /app/ --prefix",

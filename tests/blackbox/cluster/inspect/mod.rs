@@ -22,7 +22,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use support::cli::ringctl_path;
-use support::cluster::{Cluster, CommandOutput, STEADY};
+use support::cluster::{Cluster, CommandOutput};
 use support::exited::KillOnDrop;
 use support::http;
 use support::server::{Program, Server};

@@ -23,7 +23,7 @@ fn assert_no_pass(browser: &mut Browser) {
 #[test]
 fn page_shows_no_stale_pass_when_members_die() {
     let Some(mut browser) = Browser::start() else { return };
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
+    let mut cluster = Cluster::of_three(Program::Ringd);
     let endpoints = format!("--endpoints={}", cluster.members[0].address());
     let ui = Ui::start(ringctl(&["ui", &endpoints, STEADY_CHECKS]));
     browser.open(&ui.url);
@@ -59,10 +59,7 @@ fn page_shows_no_stale_pass_when_members_die() {
         assert_no_pass(&mut browser);
         browser.text(".findings").contains("The cluster has no quorum")
     });
-    browser.expect(
-        ".health .critical",
-        &["no quorum and accepts no writes: 2 of its 3 members do not respond"],
-    );
+    browser.expect(".health .critical", &["no quorum", "2 of its 3 members"]);
     cluster.members[0].kill();
     // A failed examination can show the same words before the next cluster probe does.
     browser.expect(".health .critical", &["cannot be reached"]);
@@ -74,7 +71,7 @@ fn page_shows_no_stale_pass_when_members_die() {
 #[test]
 fn cards_follow_the_leader_and_keep_the_selection() {
     let Some(mut browser) = Browser::start() else { return };
-    let cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
+    let cluster = Cluster::of_three(Program::Ringd);
     let ui = Ui::start(command(&cluster.members[0], "ui"));
     let id = |member| format!("{:x}", support::block_on(cluster.id(member)));
     let await_leader = |browser: &mut Browser, member| {

@@ -58,7 +58,7 @@ fn spawn(command: &mut Command) -> Child {
 /// Runs a reader on `bytes`, which are a file if `name` is `input`, and otherwise come through a pipe. What it creates
 /// is hashed.
 fn read(server: &Server, line: &str, name: &str, bytes: &[u8]) -> CommandOutput {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let start = |line: &str| spawn(command(server, line).current_dir(directory.path()));
     fs::write(
         directory.path().join("input"),
@@ -94,7 +94,7 @@ fn read(server: &Server, line: &str, name: &str, bytes: &[u8]) -> CommandOutput 
 fn saved(server: &Server) -> Vec<u8> {
     put(server, "/app/same", "value");
     put(server, "/app/config", "old");
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let bytes = fs::read(save(server, scratch.path())).unwrap();
     put(server, "/app/config", "new");
     bytes
@@ -165,7 +165,7 @@ fn bad_input_is_named_by_every_reader() {
 #[test]
 fn copy_for_the_page_is_private_and_has_no_name() {
     let server = Server::subject(&[]);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let mut page = spawn(command(&server, "ui --from=-").env("TMPDIR", directory.path()));
     page.stdin.take().unwrap().write_all(&gzip(&saved(&server))).unwrap();
     let mut url = String::new();
@@ -194,7 +194,7 @@ fn copy_does_not_fill_its_file_system() {
     };
     let server = Server::reference(&[]);
     put(&server, "/large", vec![0; 1 << 20]);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let file = scratch.path().join("input");
     fs::write(&file, gzip(&saved(&server))).unwrap();
     let status = |directory: &Path| output(ringctl(&["snapshot", "status"]).arg(&file).env("TMPDIR", directory));
@@ -251,7 +251,7 @@ fn existing_file_named_like_standard_input_is_read() {
     let server = Server::subject(&[]);
     let bytes = saved(&server);
     for line in READERS {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = support::TestDirectory::create().unwrap();
         fs::write(directory.path().join("-"), &bytes).unwrap();
         let mut reader = command(&server, &line.replace("FILE", "-"));
         let ended = spawn(reader.current_dir(directory.path())).wait_with_output().unwrap();

@@ -253,7 +253,7 @@ fn nothing_overlaps_or_overflows_on_a_phone() {
     let Some(mut browser) = Browser::start() else { return };
     let server = sole_member(Program::Ringd, &[]);
     fill(&server);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     let phone = json!({"width": 375, "height": 667, "deviceScaleFactor": 1, "mobile": false});
     browser.call("Emulation.setDeviceMetricsOverride", phone);

@@ -31,7 +31,7 @@ fn cluster_id(server: &Server) -> String {
 fn restore_command_ignores_the_variables_of_another_cluster() {
     // These two have the same cluster ID.
     let [staging, production] = [(); 2].map(|()| with_history(Server::subject(&[])));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&staging, scratch.path());
     let flag = format!("ui --endpoints={}", staging.address());
     for ui in [

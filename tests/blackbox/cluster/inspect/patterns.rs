@@ -48,7 +48,7 @@ fn ls_usage_history_and_diff_select_the_same_keys() {
         let many = (0..600).map(|number| format!("/registry/events/team/{number}"));
         let keys = many.chain(KEYS.map(String::from));
         put_all(&server, keys.map(|key| (key.into_bytes(), b"v".to_vec())));
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = support::TestDirectory::create().unwrap();
         for source in ["cluster", &save(&server, scratch.path())] {
             for (prefix, count) in [
                 ("/registry/*/team/", 603),
@@ -80,7 +80,7 @@ fn script_that_names_keys_with_a_star_still_gets_only_those() {
     for key in ["/dns/*/a", "/dns/*/b", "/dns/www/a", "/dns/x*/a"] {
         put(&server, key, "v");
     }
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     for source in ["cluster", &save(&server, scratch.path())] {
         assert_eq!(counts(&server, source, "/dns/*/"), [2, 2, 4, 4]);
         assert_eq!(counts(&server, source, "/dns/**/"), [4; 4]);
@@ -106,7 +106,7 @@ fn usage_of_a_pattern_has_the_history_on_a_running_ringd_as_in_its_snapshot() {
         put(&server, key, "value");
     }
     printed(&server, "del /registry/gone/team/a");
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     let rows = |line: String| {
         let mut usage: Value = serde_json::from_str(&printed(&server, &format!("{line} -w json"))).unwrap();

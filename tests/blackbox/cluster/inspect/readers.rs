@@ -98,7 +98,7 @@ fn await_cause(server: &Server, is_selected: impl Fn(&str) -> bool, cause: &str)
 
 /// Runs a command without root's right to ignore the modes of files, and asserts that a failed one creates nothing.
 fn run_on(line: &str, directory: &Path) -> CommandOutput {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let line = line.replace("DIR", directory.to_str().unwrap());
     let mut command = ringctl(&Vec::from_iter(line.split(' ')));
     // SAFETY: `prctl` is async-signal-safe, and takes no pointer here. It fails for a user who is not root.
@@ -197,7 +197,7 @@ fn commands_work_on_each_server_and_its_directory_or_name_the_cause() {
 
 #[test]
 fn mistyped_path_is_named_and_nothing_is_created() {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let typo = scratch.path().join("typo");
     let others = [
         "recover --data-dir=DIR",
@@ -212,7 +212,7 @@ fn mistyped_path_is_named_and_nothing_is_created() {
 
 #[test]
 fn snapshot_in_place_of_a_directory_is_not_called_corrupt() {
-    let (server, scratch) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, scratch) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     let snapshot = save(&server, scratch.path());
     for line in OFFLINE {
         let result = run_on(line, snapshot.as_ref());

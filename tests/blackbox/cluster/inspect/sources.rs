@@ -99,7 +99,7 @@ fn sources_answer_like_the_cluster(program: Program) {
     let mut server = Server::start(program, &[]);
     let backup = (program == Program::Ringd).then(|| BackupFixture::of(&server, &[]));
     let last = fill(&server);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     let expected = answers(&server, "");
     assert_eq!(expected[12], LEVEL);
@@ -232,7 +232,7 @@ fn level_whose_last_prefix_holds_nearly_all_keys_is_counted_exactly() {
 
 #[test]
 fn keys_only_shows_the_leases_that_a_server_shows() {
-    let (server, directory) = (Server::reference(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::reference(&[]), support::TestDirectory::create().unwrap());
     grant(&server, 7, 3600);
     put_leased(&server, "lock", "held", 7);
     let file = save(&server, directory.path());
@@ -250,7 +250,7 @@ fn bad_files_get_errors_that_name_the_cause() {
     put(&server, "/a", incompressible(1, 100_000));
     let compacted = put(&server, "/b", "marked value");
     printed(&server, &format!("compaction {compacted}"));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let snapshot = save(&server, scratch.path());
     let whole = fs::read(&snapshot).unwrap();
     let mut flipped = whole.clone();
@@ -328,7 +328,7 @@ fn namespace_with_a_compressed_object_comes_back_from_a_snapshot() {
         let server = Server::start(program, &[]);
         create_shop(&server, "one");
         let expected = contents(&server);
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = support::TestDirectory::create().unwrap();
         let revert = |snapshot: &str| format!("revert --namespace shop --stage-pause=1ms --yes --from {snapshot}");
         let before = save(&server, scratch.path());
         delete_shop(&server);
@@ -355,7 +355,7 @@ fn namespace_with_a_compressed_object_comes_back_from_a_snapshot() {
 fn file_that_may_be_of_another_cluster_needs_its_own_confirmation() {
     let mut server = Server::subject(&[]);
     create_shop(&server, "one");
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let revert = format!(
         "revert --prefix=/registry/configmaps/ --from={}",
         save(&server, scratch.path())

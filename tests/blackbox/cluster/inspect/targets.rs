@@ -176,7 +176,7 @@ fn member_without_a_cluster_or_a_quorum_is_named() {
 fn mistyped_path_is_named_before_anything_starts() {
     let server = Server::subject(&[]);
     fill(&server);
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let path = scratch.path().join("snapshto.db").display().to_string();
     for line in ["ui --from", "ui --against", "ui --cacert", &format!("{REVERT} --from")] {
         let refused = run(&server, &format!("{line}={path}"));

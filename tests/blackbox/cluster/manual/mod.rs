@@ -82,7 +82,7 @@ pub(super) fn run_with(etcd: Program, script: &str, expected: &[&str]) {
 }
 
 fn run_script(etcd: Program, etcdctl: PathBuf, script: &str, expected: &[&str]) {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let programs = directory.path().join("programs");
     fs::create_dir(&programs).expect("a directory");
     for (name, program) in [

@@ -179,7 +179,7 @@ fn open_client_port_gets_authentication() {
 
 #[test]
 fn skewed_clock_is_set() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let [(_, library), (_, offset)] = clock::environment(directory.path());
     rehearse_after(
         &format!("clock_library='{library}' clock_offset='{offset}'\n"),

@@ -38,7 +38,7 @@ pub enum DnsAnswer {
 pub struct MockDnsZone {
     zone: Mutex<BTreeMap<String, DnsAnswer>>,
     queried: Mutex<Vec<String>>,
-    etc: tempfile::TempDir,
+    etc: support::TestDirectory,
     is_stopped: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ pub fn with_resolver(test: impl FnOnce(&MockDnsZone) + Send + 'static) {
         let resolver = Arc::new(MockDnsZone {
             zone: Mutex::default(),
             queried: Mutex::default(),
-            etc: tempfile::tempdir().expect("a temporary directory"),
+            etc: support::TestDirectory::create().expect("a temporary directory"),
             is_stopped: AtomicBool::new(false),
         });
         if let Err(error) = resolver.mount_files() {

@@ -31,7 +31,7 @@ struct EtcdAndRaftRsCluster {
     client: String,
     ours: Member,
     _ports: Vec<ReservedPort>,
-    _directory: tempfile::TempDir,
+    _directory: support::TestDirectory,
 }
 
 impl EtcdAndRaftRsCluster {
@@ -54,7 +54,7 @@ impl EtcdAndRaftRsCluster {
         };
         let listener = TcpListener::bind(own_peer).expect("a reserved port");
         let ours = Member::start(setup, listener);
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = support::TestDirectory::create().expect("a temporary directory");
         let log = std::fs::File::create(directory.path().join("log")).expect("a log file");
         let mut command = support::server::bound_to_this_thread(program.path());
         command

@@ -8,7 +8,7 @@ use ringd_proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::corruption::{KEY_ON_DISK, KEYS, SMALL_BUDGET, VALUE_BYTES, alarmed, compare_value, fill, flip_bit};
 use support::server::{Program, Server};
 use support::{block_on, etcd, incompressible, wait};
@@ -97,7 +97,7 @@ pub async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
 fn corrupt_leader_hands_over_and_is_repaired_while_its_watch_continues() {
     block_on(async {
         // A repair ends the watches after three election timeouts.
-        let mut cluster = start(&[RINGD; 3], &[STEADY]).await;
+        let mut cluster = start(&[RINGD; 3], &[]).await;
         let channel = cluster.members[0].channel().await;
         let mut watch = channel.watch(etcd::watch("after the repair")).await;
         watch.next::<pb::WatchResponse>().await.expect("a watch");
@@ -191,7 +191,7 @@ fn member_whose_wal_ends_in_zeros_is_repaired_and_deletes_the_old_wal_at_the_nex
         let mut cluster = start(&[RINGD; 3], &[ONE_SEGMENT]).await;
         cluster.settle().await;
         cluster.members[1].stop();
-        let page_file = fs::read(cluster.members[1].page_file()).expect("the page file");
+        cluster.members[1].hold_checkpoints(true);
         cluster.members[1].restart();
         cluster.members[2].kill();
         let channel = cluster.members[0].channel().await;
@@ -200,7 +200,7 @@ fn member_whose_wal_ends_in_zeros_is_repaired_and_deletes_the_old_wal_at_the_nex
         // The member records the end of its WAL in the background.
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         (0..2).for_each(|member| cluster.members[member].kill());
-        fs::write(cluster.members[1].page_file(), page_file).expect("the checkpoints are undone");
+        cluster.members[1].hold_checkpoints(false);
         let segment = wal_files(&cluster.members[1], ".wal").pop().expect("a segment");
         let bytes = fs::read(&segment).expect("the segment");
         let at = bytes.windows(12).position(|bytes| bytes == b"acknowledged");

@@ -1,5 +1,5 @@
 //! Random corruptions of one member at a time, under updates of 10 KB. `RINGD_CORRUPTIONS` sets their number, and
-//! `RINGD_CORRUPTION_SEED` repeats a run.
+//! `RINGD_SEED` repeats a run.
 
 use super::{RINGD, is_ready, overwrite, wal_files};
 use ringd_disk::medium::SeededRng;
@@ -120,7 +120,7 @@ pub async fn await_clean_pass(server: &Server) {
 }
 
 async fn corrupt_in_turn(cluster: &mut Cluster, targets: &Targets) {
-    let seed = number_from_environment("RINGD_CORRUPTION_SEED", 1);
+    let seed = support::seed(1);
     let (mut random, mut done) = (SeededRng::new(seed), 0);
     while done < number_from_environment("RINGD_CORRUPTIONS", 4) {
         let (member, restarts) = (random.below(3) as usize, random.coin());

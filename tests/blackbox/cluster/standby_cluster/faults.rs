@@ -1,5 +1,5 @@
 //! Switchovers back and forth under load, while leaders, replicators and the switchovers themselves are killed.
-//! `RINGD_SWITCHOVERS` sets their number, and `RINGD_SWITCHOVER_SEED` the order of the faults.
+//! `RINGD_SWITCHOVERS` sets their number, and `RINGD_SEED` the order of the faults.
 
 use super::harness::*;
 use rand::prelude::*;
@@ -140,8 +140,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn rule_51_switchovers_under_faults_lose_no_write_and_keep_a_counter_exact() {
-    let seed = number_from_environment("RINGD_SWITCHOVER_SEED", 0);
-    println!("RINGD_SWITCHOVER_SEED={seed}");
+    let seed = support::seed(0);
     let mut sites = Sites {
         clusters: [(); 2].map(|()| Cluster::of_three(Program::Ringd)),
         random: ChaCha8Rng::seed_from_u64(seed),

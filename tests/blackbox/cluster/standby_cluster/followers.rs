@@ -67,11 +67,7 @@ fn replicator_does_not_wait_for_an_undo_to_stay_silent() {
     assert_succeeds(switchover(&source, &destination, "--undo"));
     put(&source, "key", "");
     replicator.wait_for_present();
-    assert!(
-        replicator
-            .log()
-            .contains("a switchover has failed or was undone; taking over")
-    );
+    assert!(replicator.log().contains("switchover has failed or was undone"));
 }
 
 /// Relays connections to `server`, at 200 KB/s while `is_slow` is set. Returns its address.

@@ -8,11 +8,11 @@ use ringd_client::{Client, Reason, Request};
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::process::{Child, Command, ExitStatus};
+use support::TestDirectory;
 use support::cluster::CommandOutput;
 use support::ports::ReservedPort;
 use support::server::{Program, Server};
 use support::{block_on, http, wait};
-use tempfile::TempDir;
 
 pub const SMALL: [&str; 3] = ["--cores=1", "--memory-budget=128MiB", "--bcrypt-cost=4"];
 
@@ -57,13 +57,13 @@ pub fn run(server: &Server, line: &str) -> CommandOutput {
 
 pub struct Replicator {
     process: Child,
-    scratch: TempDir,
+    scratch: TestDirectory,
     metrics_port: ReservedPort,
 }
 
 impl Replicator {
     pub fn between(source: &str, destination: &str, flags: &str) -> Replicator {
-        let (scratch, metrics_port) = (tempfile::tempdir().unwrap(), ReservedPort::reserve());
+        let (scratch, metrics_port) = (TestDirectory::create().unwrap(), ReservedPort::reserve());
         let line = format!("replicate --listen-metrics=127.0.0.1:{} {flags}", metrics_port.number());
         let mut command = between(source, destination, &line);
         let log = File::create(scratch.path().join("log")).unwrap();

@@ -66,7 +66,7 @@ fn backup_of_a_standby_restores_as_an_open_cluster_and_export_needs_one() {
     let (source, mut destination) = pair(Program::Ringd);
     put(&source, "key", "value");
     drop(Replicator::synced(&source, &destination, ""));
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let file = directory.path().join("db");
     bump::save(&destination, &file);
     for program in [Program::Ringd, Program::Reference] {

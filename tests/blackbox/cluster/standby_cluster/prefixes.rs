@@ -45,7 +45,7 @@ fn prefixes_move_while_the_source_serves_the_rest_and_no_revision_falls() {
     assert_eq!(contents(&destination), ["events/1=3", "events/2=", "pods/1=3"]);
     assert_eq!(leases(&destination), [(2, 2000, 1)]);
     let opened = revision(&destination);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     bump::save(&destination, &directory.path().join("db"));
     let mut etcd = prepare(Program::Reference, "etcd", &[]);
     bump::restore(&etcd, &directory.path().join("db"), None, &[]);

@@ -43,7 +43,7 @@ fn with_checkpointed_lease(original: &Server) -> Server {
     };
     let (granted, checkpointed) = (row(1 << 30, 0), row(9000, 900));
     grant(original, 7, 1 << 30);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let file = directory.path().join("db");
     bump::save(original, &file);
     let mut bytes = std::fs::read(&file).unwrap();

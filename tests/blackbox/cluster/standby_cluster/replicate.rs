@@ -60,7 +60,7 @@ fn standby_gets_the_history_leases_and_compactions_of_ringd_and_each_etcd() {
 fn revisions_larger_than_a_request_arrive_whole_and_a_bumped_source_keeps_its_hash() {
     let original = start(Program::Ringd, "source", &[]);
     put(&original, "large", incompressible(0, 200_000));
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     bump::save(&original, &directory.path().join("db"));
     let mut source = prepare(Program::Ringd, "source", &[]);
     bump::restore(&source, &directory.path().join("db"), None, &bump::BUMP);
@@ -79,7 +79,7 @@ fn revisions_larger_than_a_request_arrive_whole_and_a_bumped_source_keeps_its_ha
 #[test]
 fn users_guard_the_standby_and_follow_their_changes() {
     for program in [Program::Ringd, Program::Reference] {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = support::TestDirectory::create().unwrap();
         let audit = directory.path().join("audit.log");
         let source = start(program, "source", &[]);
         let flag = format!("--audit-log={}", audit.display());
@@ -161,7 +161,7 @@ fn newer_replicator_displaces_the_older_which_takes_over_when_it_dies() {
 
 #[test]
 fn restored_replaced_or_compacted_source_is_never_spliced() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let file = directory.path().join("db");
     let restored = || {
         let mut server = prepare(Program::Ringd, "source", &[]);
@@ -237,7 +237,7 @@ fn rule_50_interrupted_copy_serves_nothing_and_resumes_only_from_the_same_histor
         try_call(&destination, RangeRequest::key("a")).err(),
         Some(Some(Reason::StandbyCopying))
     );
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let save = format!("snapshot save {}", directory.path().join("db").display());
     for line in [&save, "promote --yes"] {
         assert_fails(run(&destination, line), &["initial copy"]);

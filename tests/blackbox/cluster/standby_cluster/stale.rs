@@ -44,7 +44,7 @@ fn assert_stale(server: &Server, reason: Reason) {
     assert_eq!(paths.map(|path| probe(server, path)), [503, 503, 200, 200]);
     assert_fails(run(server, "watch key"), &["stale"]);
     assert!(control(server, "get key --consistency=s").contains("old"));
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let file = scratch.path().join("saved.db");
     let save = format!("snapshot save {}", file.display());
     assert_fails(run(server, &save), &["stale", "--allow-stale"]);

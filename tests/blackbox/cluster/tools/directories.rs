@@ -7,7 +7,7 @@ use support::server::Program;
 
 #[test]
 fn stopped_member_is_set_aside_whole_after_its_wal_has_moved() {
-    let (mut server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (mut server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     put(&server, "key", "value");
     let (data, scratch) = (
         server.data_directory().display().to_string(),
@@ -41,7 +41,7 @@ fn stopped_member_is_set_aside_whole_after_its_wal_has_moved() {
 
 #[test]
 fn copy_that_a_member_has_set_aside_is_salvaged_and_makes_way_for_a_restore() {
-    let (mut server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (mut server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     put(&server, "key", "value");
     server.kill();
     let (data, file) = (server.data_directory(), directory.path().join("file"));
@@ -72,7 +72,7 @@ fn import_refuses_the_wal_of_another_member() {
 
 #[test]
 fn set_aside_with_a_wrong_directory_fails_and_moves_nothing() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let scratch = directory.path().display();
     let [mut server, mut other] = ["wal", "other"].map(|name| {
         let mut server = Server::prepare(Program::Ringd, &[&format!("--wal-dir={scratch}/{name}")]);

@@ -78,7 +78,7 @@ fn empty_variable_selects_no_other_cluster() {
 
 #[test]
 fn status_refuses_what_a_restore_refuses_and_a_restore_needs_its_directory() {
-    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     let file = directory.path().join("file");
     control(&server, &format!("snapshot save {}", file.display()));
     let run = |name: &str, line: &str| {

@@ -96,7 +96,7 @@ fn restore_needs_space_only_for_the_compressed_data() {
     let Some(mount) = MountedFileSystem::tmpfs(104 << 20) else {
         return;
     };
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = support::TestDirectory::create().unwrap();
     let restore = |server: Server| {
         let file = scratch.path().join("snapshot").display().to_string();
         assert_succeeds(online(&server, &format!("snapshot save {file}")));

@@ -15,7 +15,7 @@ fn version_is_also_a_flag() {
 /// Each command line lacks an operand or names a missing file, so that only its parsing can succeed.
 #[test]
 fn commands_have_the_formats_that_their_help_lists_and_no_others() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let missing = directory.path().join("missing").display().to_string();
     for line in [
         "import --data-dir=X",

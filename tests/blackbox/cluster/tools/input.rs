@@ -68,7 +68,10 @@ fn further_operand_is_neither_dropped_nor_taken_for_the_end_of_a_range() {
 
 #[test]
 fn variables_and_flags_from_a_file_with_crlf_work_like_the_clean_ones() {
-    let (server, directory) = (Server::subject(&["--bcrypt-cost=4"]), tempfile::tempdir().unwrap());
+    let (server, directory) = (
+        Server::subject(&["--bcrypt-cost=4"]),
+        support::TestDirectory::create().unwrap(),
+    );
     let run = |words: &[&str]| {
         let mut command = ringctl(words);
         for (name, value) in [

@@ -8,7 +8,7 @@ use support::server::Program;
 
 #[test]
 fn snapshot_save_chooses_a_running_member_and_the_flag_overrides_the_variable() {
-    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     let mut other = Server::subject(&["--initial-cluster-token=other"]);
     let both = format!("{},{}", other.address(), server.address());
     let file = directory.path().join("file").display().to_string();
@@ -50,7 +50,7 @@ fn omitted_limit_is_kept_and_none_removes_it() {
 
 #[test]
 fn reclaim_leaves_one_tombstone_and_only_the_named_alarm_is_disarmed() {
-    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     for key in ["/a", "/events/", "/events/1", "/events/2", "/events0"] {
         put(&server, key, "");
     }

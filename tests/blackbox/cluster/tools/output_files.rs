@@ -64,7 +64,7 @@ fn backup_restore_keeps_its_newer_output_but_only_the_newest() {
 #[test]
 fn snapshot_of_a_cluster_that_lost_its_data_does_not_replace_the_last_good_one() {
     for program in [Program::Ringd, Program::Reference] {
-        let (mut server, directory) = (Server::start(program, &[]), tempfile::tempdir().unwrap());
+        let (mut server, directory) = (Server::start(program, &[]), support::TestDirectory::create().unwrap());
         let [file, kept] = ["nightly.db", "nightly.db.newer"].map(|name| directory.path().join(name));
         let save = |server: &Server| online(server, &format!("snapshot save {}", file.display()));
         put(&server, "key", "precious");
@@ -86,7 +86,7 @@ fn snapshot_of_a_cluster_that_lost_its_data_does_not_replace_the_last_good_one()
 
 #[test]
 fn bundle_replaces_a_bundle_but_no_snapshot() {
-    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     let file = directory.path().join("file");
     let doctor = || online(&server, &format!("doctor --duration=1s --bundle={}", file.display()));
     assert_succeeds(online(&server, &format!("snapshot save {}", file.display())));
@@ -103,7 +103,7 @@ fn bundle_replaces_a_bundle_but_no_snapshot() {
 /// Runs `write` with a file that everybody can read at `stale`, and then with a link to such a file.
 fn assert_private_over(stale: &str, write: impl Fn(&str) -> CommandOutput) {
     for is_link in [false, true] {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = support::TestDirectory::create().unwrap();
         let [file, stale, linked] = ["file", stale, "linked"].map(|name| directory.path().join(name));
         if is_link {
             symlink(&linked, &stale).unwrap();

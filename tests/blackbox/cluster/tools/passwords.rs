@@ -64,7 +64,7 @@ fn empty_password_is_refused_and_one_with_blanks_is_kept_whole() {
 
 #[test]
 fn salvage_without_a_wal_says_that_authentication_may_have_been_on_and_can_enable_it() {
-    let (mut server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (mut server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     put(&server, "key", "value");
     server.stop();
     let (data, scratch) = (server.data_directory(), directory.path().display());

@@ -3,7 +3,7 @@
 use super::*;
 use crate::standby_cluster::harness::start;
 use std::process::Stdio;
-use support::cluster::{Cluster, LOOSE, STEADY};
+use support::cluster::{Cluster, LOOSE};
 use support::exited::KillOnDrop;
 use support::server::Program;
 use support::{block_on, wait};
@@ -82,7 +82,7 @@ fn user_who_can_only_read_the_source_takes_over_no_standby_and_no_backup() {
 
 #[test]
 fn replacement_on_etcd_changes_nothing_without_root_or_beside_a_learner() {
-    let mut cluster = Cluster::start_with(&[Program::Etcd351; 3], &[STEADY, LOOSE, "--bcrypt-cost=4"]);
+    let mut cluster = Cluster::start_with(&[Program::Etcd351; 3], &[LOOSE, "--bcrypt-cost=4"]);
     block_on(cluster.transfer_leadership(2));
     let [new, learner] = [(); 2].map(|()| cluster.reserve(Program::Etcd351));
     let (server, old) = (&cluster.members[0], block_on(cluster.id(2)));
@@ -113,7 +113,7 @@ fn replacement_on_etcd_changes_nothing_without_root_or_beside_a_learner() {
 #[test]
 fn replacement_beside_a_learner_works_on_an_etcd_that_allows_two() {
     for keeps_url in [false, true] {
-        let mut cluster = Cluster::start_with(&[Program::Reference; 3], &[STEADY, LOOSE, "--max-learners=2"]);
+        let mut cluster = Cluster::start_with(&[Program::Reference; 3], &[LOOSE, "--max-learners=2"]);
         let [new, learner] = [(); 2].map(|()| cluster.reserve(Program::Reference));
         block_on(cluster.add_member(0, learner, true));
         let old = block_on(cluster.id(2));

@@ -45,7 +45,7 @@ fn reclaim_keeps_the_history_if_the_keys_go_during_its_question() {
 
 #[test]
 fn holder_of_a_lost_lock_stops_but_not_under_the_name_etcdctl() {
-    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let (server, directory) = (Server::subject(&[]), support::TestDirectory::create().unwrap());
     let done = directory.path().join("done");
     let script = "echo locked; while test -d \"${0%/*}\" -a ! -e \"$0\"; do /bin/sleep 0.1; done";
     let job = |lock| {

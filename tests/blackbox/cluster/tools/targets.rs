@@ -47,7 +47,7 @@ struct Target {
     cluster: Cluster,
     id: u64,
     destination: Server,
-    directory: tempfile::TempDir,
+    directory: support::TestDirectory,
     /// The flags of the commands under test, and those of an observer who may see everything, if the member serves one.
     flags: String,
     observer: Option<String>,
@@ -59,7 +59,7 @@ impl Target {
             id: 1,
             cluster,
             destination: start(Program::Ringd, "destination", &[]),
-            directory: tempfile::tempdir().unwrap(),
+            directory: support::TestDirectory::create().unwrap(),
             flags: String::new(),
             observer: Some(String::new()),
         }

@@ -27,7 +27,7 @@ const INSTALLERS: [[&str; 3]; 3] = [
 
 #[test]
 fn printed_flags_are_those_of_the_servers_installer_and_work() {
-    let root = tempfile::tempdir().unwrap();
+    let root = support::TestDirectory::create().unwrap();
     let authorities = INSTALLERS.map(|[name, ca, client]| {
         let authority = CertificateAuthority::new(name);
         let (identity, [ca, client]) = (authority.certify("client"), [ca, client].map(|at| root.path().join(at)));

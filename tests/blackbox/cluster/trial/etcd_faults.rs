@@ -7,7 +7,7 @@ use ringd_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, Request
 use ringd_proto::etcdserverpb::{self as pb, AlarmType};
 use serde_json::json;
 use support::block_on;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::etcd::*;
 use support::grpc::Channel;
 use support::server::Program;
@@ -42,7 +42,7 @@ async fn last_entry(channel: &Channel, root: &AuthTokenClient) -> u64 {
 #[test]
 fn transaction_with_a_failing_range_is_a_fault_of_the_other_members_before_3_7() {
     for program in [Program::Etcd351, Program::Etcd36, Program::Reference] {
-        let cluster = Cluster::start_with(&[program; 2], &[STEADY, "--bcrypt-cost=4"]);
+        let cluster = Cluster::start_with(&[program; 2], &["--bcrypt-cost=4"]);
         let receiver = &cluster.members[0];
         wait::until("the cluster version is decided", || {
             !receiver.http_body("/version").unwrap().contains("not_decided")

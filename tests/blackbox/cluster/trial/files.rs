@@ -15,7 +15,7 @@ use support::users::{self, AuthTokenClient};
 /// A member, and the snapshots that are saved of it.
 pub(super) struct Recording {
     pub server: Server,
-    directory: TempDir,
+    directory: TestDirectory,
 }
 
 impl Recording {
@@ -24,7 +24,7 @@ impl Recording {
         wait::until("the cluster version is decided", || {
             !server.http_body("/version").unwrap().contains("not_decided")
         });
-        let directory = tempfile::tempdir().unwrap();
+        let directory = support::TestDirectory::create().unwrap();
         Recording { server, directory }
     }
 

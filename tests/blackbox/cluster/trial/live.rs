@@ -7,7 +7,7 @@ use ringd_proto::etcdserverpb::{self as pb, AlarmType, compare};
 use serde_json::json;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::etcd::*;
 use support::grpc::Channel;
 use support::server::Program;
@@ -75,7 +75,7 @@ async fn change_users(channel: &Channel) {
 }
 
 fn is_equal_on_three_members(program: Program) {
-    let cluster = Cluster::start_with(&[program; 3], &[STEADY, "--bcrypt-cost=4"]);
+    let cluster = Cluster::start_with(&[program; 3], &["--bcrypt-cost=4"]);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channel = cluster.members[0].channel().await;
@@ -132,7 +132,7 @@ fn etcd_3_7_is_equal_across_a_compaction_and_a_change_of_leader() {
 /// The values exceed the trial's event window, so the compare and the compaction need its page file.
 #[test]
 fn separate_wal_of_several_segments_is_equal_and_without_one_inconclusive() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let [wal, before, after] = ["wal", "before", "after"].map(|name| directory.path().join(name).display().to_string());
     let flag = format!("--wal-dir={wal}");
     let server = Server::start(Program::Reference, &[&flag]);
@@ -182,7 +182,7 @@ fn separate_wal_of_several_segments_is_equal_and_without_one_inconclusive() {
 
 #[test]
 fn member_that_catches_up_by_snapshot_is_inconclusive() {
-    let flags = [STEADY, "--snapshot-count=5", "--snapshot-catchup-entries=1"];
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start_with(&[Program::Reference; 3], &flags);
     block_on(async {
         cluster.transfer_leadership(0).await;

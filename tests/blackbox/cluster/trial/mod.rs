@@ -13,11 +13,11 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use support::TestDirectory;
 use support::cluster::CommandOutput;
 use support::exited::KillOnDrop;
 use support::server::Server;
 use support::wait;
-use tempfile::TempDir;
 
 const EQUAL: i32 = 0;
 const DIFFERENT: i32 = 8;
@@ -73,12 +73,12 @@ fn assert_refused(command: &mut Command, texts: &[&str]) {
 struct RunningTrial {
     process: KillOnDrop,
     /// Holds `out`, `error` and the trial's `spool`.
-    directory: TempDir,
+    directory: TestDirectory,
 }
 
 impl RunningTrial {
     fn start(mut command: Command) -> RunningTrial {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TestDirectory::create().unwrap();
         let path = |name| directory.path().join(name);
         fs::create_dir(path("spool")).unwrap();
         command.args(["--duration=1h", "-w=json"]).env("TMPDIR", path("spool"));

@@ -16,11 +16,11 @@ use support::users;
 const AT_ONCE: &str = "--speeds=100000";
 
 /// A directory with a `capture`, in which replays run.
-struct Workplace(TempDir);
+struct Workplace(TestDirectory);
 
 impl Workplace {
     fn capture(server: &Server, writes: impl AsyncFnOnce(&Channel)) -> Workplace {
-        let place = Workplace(tempfile::tempdir().unwrap());
+        let place = Workplace(support::TestDirectory::create().unwrap());
         let flags = format!("--user=root:root --keep={}", place.path("capture").display());
         let trial = RunningTrial::start(beside(server, &flags));
         server.with_channel(async |channel| writes(&channel).await);
@@ -32,7 +32,7 @@ impl Workplace {
 
     /// A stored capture of format 1: 41 puts in two seconds, with a lease and a compaction.
     fn sample() -> Workplace {
-        let place = Workplace(tempfile::tempdir().unwrap());
+        let place = Workplace(support::TestDirectory::create().unwrap());
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/samples/capture-format-1.tar.gz");
         assert_succeeds(output(
             Command::new("tar").args(["-xzf", archive, "-C"]).arg(place.0.path()),
@@ -109,10 +109,10 @@ fn signal(name: &str, process: impl std::fmt::Display) {
     ));
 }
 
-/// `RINGD_REPLAY_SEED` selects other writes.
+/// `RINGD_SEED` selects other writes.
 fn random_writes_replay_to_equal_data(program: Program, members: usize) {
     let server = Server::start(program, &["--bcrypt-cost=4"]);
-    let seed = support::number_from_environment("RINGD_REPLAY_SEED", 1);
+    let seed = support::seed(1);
     server.with_channel(async |channel| {
         workload::write(&channel, seed + 1, 50).await;
         // This lease is in the first snapshot, and expires during the capture.
@@ -171,6 +171,7 @@ fn random_writes_of_etcd_3_5_replay_to_equal_data() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn random_writes_of_etcd_3_6_replay_to_equal_data() {
     random_writes_replay_to_equal_data(Program::Etcd36, 1);
 }

@@ -144,7 +144,7 @@ fn database(server: &Server) -> PathBuf {
 
 #[test]
 fn exported_and_imported_stores_match_etcd() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let at = |name: &str| directory.path().join(name);
     let doorbell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
@@ -275,7 +275,7 @@ fn kinds(contents: &DatabaseContents) -> Vec<String> {
 
 #[test]
 fn etcd_databases_decode_and_round_trip() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let doorbell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     for program in [Program::Etcd351, Program::Reference] {

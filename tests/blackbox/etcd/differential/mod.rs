@@ -1,6 +1,6 @@
 //! Sends the same requests to the program under test and to etcd 3.7.5. The responses must match byte for byte.
 //!
-//! Each test uses one fixed and one random seed. `RINGD_DIFFERENTIAL=seed:count[,seed:count...]` repeats or lengthens
+//! Each test uses a fixed seed and the run's. `RINGD_DIFFERENTIAL=seed:count[,seed:count...]` repeats or lengthens
 //! runs; a failure prints the value to use.
 
 mod alarms;
@@ -32,10 +32,10 @@ fn expect_same<T>(result: Result<T, ResponseMismatch>) {
     }
 }
 
-/// The (seed, count) pairs to run: from `RINGD_DIFFERENTIAL`, or else the fixed seed and a random one.
+/// The (seed, count) pairs to run: from `RINGD_DIFFERENTIAL`, or else the fixed seed and the run's.
 fn runs() -> Vec<(u64, u64)> {
     let Ok(spec) = std::env::var("RINGD_DIFFERENTIAL") else {
-        return vec![(FIXED_SEED, QUICK_COUNT), (rand::random_range(0..1 << 32), QUICK_COUNT)];
+        return vec![(FIXED_SEED, QUICK_COUNT), (support::seed(2), QUICK_COUNT)];
     };
     let runs = spec.split(',').map(|run| {
         let (seed, count) = run.split_once(':').expect("RINGD_DIFFERENTIAL is seed:count");

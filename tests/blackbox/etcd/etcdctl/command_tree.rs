@@ -63,7 +63,7 @@ fn ringctl_has_all_commands_and_flags_of_etcdctl() {
 
 #[test]
 fn links_select_the_program() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let link = |name: &str| Command::new(directory.path().join(name));
     for (name, offered, withheld) in [
         ("etcdctl", "make-mirror", "dump-db"),
@@ -92,7 +92,7 @@ fn links_select_the_program() {
 fn ringctl_mixes_online_and_offline_commands() {
     let server = Server::subject(&[]);
     prepare(&server, "put s value");
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let ringctl = |line: &str| {
         let mut command = Command::new(ringctl_path());
         command.env_clear().env("ETCDCTL_ENDPOINTS", server.address());

@@ -19,7 +19,7 @@ pub const SERVER_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 /// A running etcdctl or ringctl process. It is killed on drop.
 pub struct RunningCliProcess {
     child: Child,
-    directory: tempfile::TempDir,
+    directory: support::TestDirectory,
 }
 
 /// Builds a command from a line. Words are separated by spaces; `~` stands for a space, `''` for an empty word and `%`
@@ -61,7 +61,7 @@ pub fn prepare(server: &Server, line: &str) -> String {
 
 impl RunningCliProcess {
     pub fn start(mut command: Command) -> RunningCliProcess {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = support::TestDirectory::create().expect("a temporary directory");
         let file = |name| File::create(directory.path().join(name)).expect("a file");
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("error"));
         let child = command.current_dir(&directory).spawn().expect("the client starts");

@@ -218,7 +218,7 @@ fn make_mirror_writes_the_same_history() {
 fn snapshot_save_writes_a_valid_private_backup() {
     for server in [Server::subject(&SERVER_FLAGS), Server::reference(&SERVER_FLAGS)] {
         prepare(&server, &format!("put large {}", "x".repeat(100_000)));
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = support::TestDirectory::create().expect("a temporary directory");
         let file = directory.path().join("backup.db");
         let [ours, theirs] = CLIS.map(|cli| {
             std::fs::write(&file, "an older backup").expect("a file");

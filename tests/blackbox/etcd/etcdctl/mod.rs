@@ -116,7 +116,7 @@ impl EtcdctlRunner {
 
     /// Runs a watch until it has printed enough, and returns what it printed.
     fn watch(&self, arguments: &[&str], enough: impl Fn(&str) -> bool) -> String {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = support::TestDirectory::create().expect("a temporary directory");
         let [path, stderr_path] = ["out", "error"].map(|name| directory.path().join(name));
         let read = |path: &Path| std::fs::read_to_string(path).expect("the output");
         let mut command = self.command(arguments);

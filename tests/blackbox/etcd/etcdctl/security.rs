@@ -99,7 +99,7 @@ fn password_is_not_echoed_on_a_terminal() {
 
 #[test]
 fn given_token_authenticates_and_debug_hides_secrets() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let key = directory.path().join("key");
     std::fs::write(&key, "a key that signs the tokens of this test").expect("a file");
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());

@@ -18,7 +18,7 @@ use ringd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use super::differential::responses;
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd,
     grpc::{Channel, Reply},
     server::Program,
@@ -66,7 +66,7 @@ impl RpcTranscriptRecorder {
     async fn start(program: Program, members: usize) -> Self {
         // Otherwise a membership change must wait until the members have been connected for five seconds.
         let loose = "--strict-reconfig-check=false";
-        let cluster = Cluster::start_with(&vec![program; members], &[loose, STEADY]);
+        let cluster = Cluster::start_with(&vec![program; members], &[loose]);
         cluster.transfer_leadership(0).await;
         let mut recorder = Self {
             channels: Vec::new(),

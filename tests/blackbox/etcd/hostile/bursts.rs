@@ -4,7 +4,6 @@
 //! `mutated` apply.
 
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use prost::Message;
@@ -21,8 +20,8 @@ use super::store::{BULK, BULK_KEYS};
 const BURST_REQUESTS: usize = 60;
 /// A burst of large requests has fewer of them.
 const BURST_BYTES: usize = 16 << 20;
-/// These are sent however long they take.
-const BURSTS_MIN: usize = 20;
+/// The bursts of a run, unless `RINGD_MUTATIONS` is set.
+const BURSTS: u64 = 100;
 /// Keys that the generator draws often. They get large values, which a small request can copy or compare.
 const LARGE_KEYS: [&str; 3] = ["a", "b", "k"];
 
@@ -75,10 +74,8 @@ fn amplifying() -> impl Iterator<Item = MutatedRequest> {
 
 #[test]
 fn three_members_serve_others_during_bursts_and_restart() {
-    let seed = number_from_environment("RINGD_MUTATION_SEED", 1);
-    let count = number_from_environment("RINGD_MUTATIONS", 1500) as usize;
-    let duration = Duration::from_secs(number_from_environment("RINGD_MUTATION_SECONDS", 15));
-    println!("RINGD_MUTATION_SEED={seed}");
+    let seed = support::seed(1);
+    let count = number_from_environment("RINGD_MUTATIONS", BURSTS) as usize;
     let Some((containers, mut cluster)) = start_cluster() else {
         return;
     };
@@ -90,9 +87,8 @@ fn three_members_serve_others_during_bursts_and_restart() {
             let (_stop, stopped) = mpsc::channel();
             let (cluster, root) = (&cluster, clients.root.clone());
             scope.spawn(move || block_on(assert_served(cluster, &root, stopped)));
-            let end = Instant::now() + duration;
             let requests = amplifying().chain(requests::of_seed(seed)).take(count).enumerate();
-            for (number, request) in requests.take_while(|(number, _)| *number < BURSTS_MIN || Instant::now() < end) {
+            for (number, request) in requests {
                 let copies = BURST_REQUESTS.min(BURST_BYTES / (1 + request.bytes.len()));
                 let channels = clients.channels.iter().cycle().take(copies);
                 for reply in join_all(channels.map(|channel| clients.send_through(channel, &request))).await {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use prost::Message;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::grpc::{Channel, Status};
 use support::server::{Program, Server};
 use support::users::{self, AuthTokenClient};
@@ -49,7 +49,7 @@ async fn assert_same_as(control: &Server, members: &[Server]) {
 
 #[test]
 fn deep_transaction_that_loses_its_oneof_is_ignored_by_all_members() {
-    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY, CHEAP_LOGINS]);
+    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[CHEAP_LOGINS]);
     let control = Server::reference(&[CHEAP_LOGINS]);
     block_on(async {
         write_overridden(&vec![control.channel().await; 3]).await;
@@ -64,7 +64,7 @@ fn deep_transaction_that_loses_its_oneof_is_ignored_by_all_members() {
 
 /// Has an etcd member with a raised limit propose `requests` to two members with the default flags.
 fn assert_applied_beside_etcd(requests: &[(&str, Vec<u8>)]) {
-    let mut cluster = Cluster::unstarted(&[Program::Reference, Program::subject(), Program::subject()], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Reference, Program::subject(), Program::subject()], &[]);
     cluster.members[0].set_arguments(&[store::PATIENT, store::UNLOGGED, "--max-txn-ops=1000000"]);
     cluster.bootstrap();
     cluster.wait();

@@ -1,12 +1,11 @@
 //! Sends structurally mutated requests to three members with 100 000 keys and capped memory, and to etcd.
 //!
-//! `RINGD_MUTATION_SEED` selects the requests. A run ends after `RINGD_MUTATIONS` of them or `RINGD_MUTATION_SECONDS`,
-//! so a slow machine sends only the first ones.
+//! `RINGD_SEED` selects the requests. `RINGD_MUTATIONS` sets their number.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message;
 use ringd_proto::authpb::permission::Type;
@@ -27,8 +26,6 @@ use crate::differential::responses;
 const CONTAINER_BYTES: u64 = 256 << 20;
 /// The default of `--max-request-bytes`, less room for an entry's header.
 const REQUEST_BYTES_MAX: usize = (3 << 19) - 100;
-/// These are sent however long they take.
-const REQUESTS_MIN: usize = 100;
 /// The members are killed and restarted after this many requests, and at the end.
 const ROUND_REQUESTS: usize = 10_000;
 
@@ -203,23 +200,18 @@ async fn compare(members: &Clients, control: &Clients, number: usize, request: &
 
 #[test]
 fn three_members_respond_as_etcd_does_serve_others_and_restart() {
-    let seed = number_from_environment("RINGD_MUTATION_SEED", 1);
+    let seed = support::seed(1);
     let count = number_from_environment("RINGD_MUTATIONS", 1500) as usize;
-    let duration = Duration::from_secs(number_from_environment("RINGD_MUTATION_SECONDS", 45));
-    println!("RINGD_MUTATION_SEED={seed}");
     let Some((containers, mut cluster)) = start_cluster() else {
         return;
     };
     let reference = Server::reference(&[CHEAP_LOGINS, PATIENT, store::UNLOGGED, "--unsafe-no-fsync"]);
     block_on(futures::future::join(prepare(&reference), prepare(&cluster.members[0])));
 
-    let end = Instant::now() + duration;
-    let requests = requests::scripted()
+    let mut requests = requests::scripted()
         .chain(requests::of_seed(seed))
         .take(count)
-        .enumerate();
-    let mut requests = requests
-        .take_while(|(number, _)| *number < REQUESTS_MIN || Instant::now() < end)
+        .enumerate()
         .peekable();
     let mut outcomes = BTreeMap::new();
     loop {

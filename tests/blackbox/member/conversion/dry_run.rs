@@ -34,7 +34,7 @@ fn running_etcd_of_each_version_gets_a_forecast() {
 
 #[test]
 fn forecast_uses_the_variables_and_the_config_file_of_the_member() {
-    let elsewhere = tempfile::tempdir().expect("a directory");
+    let elsewhere = support::TestDirectory::create().expect("a directory");
     let wal = elsewhere.path().join("wal").display().to_string();
     let server = Server::start(Program::Reference, &[&format!("--wal-dir={wal}")]);
     put_keys(&server, 0..20, 1000);

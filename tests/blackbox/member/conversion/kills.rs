@@ -1,5 +1,5 @@
 //! Imports and exports of etcd data directories that are killed midway. `RINGD_CONVERSION_KILLS` sets the number of
-//! kills, and `RINGD_CONVERSION_SEED` repeats a run.
+//! kills, and `RINGD_SEED` repeats a run.
 //!
 //! Most steps take microseconds, so a timer would rarely hit them. Instead the process is traced, and killed at the
 //! system call after which the names in the directory have changed a random number of times.
@@ -95,8 +95,7 @@ fn kill_conversion(
 #[test]
 fn killed_conversions_leave_a_directory_that_starts_with_every_write() {
     let kills = number_from_environment("RINGD_CONVERSION_KILLS", 8);
-    let seed = number_from_environment("RINGD_CONVERSION_SEED", rand::random());
-    println!("RINGD_CONVERSION_SEED={seed}");
+    let seed = support::seed(1);
     let random = &mut rand_chacha::ChaCha8Rng::seed_from_u64(seed);
     // Short timeouts, because every start of etcd waits for an election.
     let mut server = killed_etcd(
@@ -154,7 +153,7 @@ fn remove_saved_files(server: &Server) {
 /// (`plan-save.json` and `imported.json`, format 1).
 #[test]
 fn stored_plan_and_import_record_are_read() {
-    let data = tempfile::tempdir().expect("a directory");
+    let data = support::TestDirectory::create().expect("a directory");
     let (snap, wal) = (data.path().join("member/snap"), data.path().join("member/wal"));
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("member/conversion/samples");
     fs::create_dir_all(snap.join("converting")).expect("a directory");

@@ -1,5 +1,5 @@
 //! Compares the membership after an import with etcd's, over generated histories of accepted and rejected changes.
-//! `RINGD_MEMBERSHIP_HISTORIES` sets the number of histories for each etcd, and `RINGD_MEMBERSHIP_SEED` the first seed.
+//! `RINGD_MEMBERSHIP_HISTORIES` sets the number of histories for each etcd, and `RINGD_SEED` the first seed.
 //!
 //! The changes are written into etcd's WAL as committed entries, and etcd applies them at its next startup. So a
 //! history needs no quorum, and can use an ID twice, as two requests with the same URL in the same second do.
@@ -291,9 +291,9 @@ fn check_histories(program: Program) {
     let is_imported = check_history(&origin, &History::of(1, &[AddLearner(1, 1), Update(1, 2)]));
     assert_eq!(is_imported, program != Program::Etcd351);
 
-    let first = number_from_environment("RINGD_MEMBERSHIP_SEED", 0);
+    let first = support::seed(0);
     for seed in first..first + number_from_environment("RINGD_MEMBERSHIP_HISTORIES", 3) {
-        print!("{program:?}, RINGD_MEMBERSHIP_SEED={seed}: ");
+        print!("{program:?}, RINGD_SEED={seed}: ");
         if !check_history(&origin, &History::generate(seed)) {
             println!("refused");
         }

@@ -55,7 +55,10 @@ fn killed_etcd(program: Program, flags: &[&str]) -> Server {
 
 /// An unstarted ringd on the directory into which `etcdutl` has restored a backup of `program` with 20 keys.
 fn restored_by_etcdutl(program: Program, etcdutl: &str) -> Server {
-    let (source, directory) = (Server::start(program, &[]), tempfile::tempdir().expect("a directory"));
+    let (source, directory) = (
+        Server::start(program, &[]),
+        support::TestDirectory::create().expect("a directory"),
+    );
     put_keys(&source, 0..20, 100);
     let mut server = Server::prepare(Program::Ringd, &[]);
     let (name, url) = ("restored".to_string(), server.peer_url());

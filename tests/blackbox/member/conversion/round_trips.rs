@@ -140,7 +140,7 @@ fn saved_files_are_deleted_at_the_next_compaction_and_the_way_back_stays_open() 
 
 #[test]
 fn operators_files_outlast_conversions_and_the_deletion_of_saved_files() {
-    let elsewhere = tempfile::tempdir().expect("a directory");
+    let elsewhere = support::TestDirectory::create().expect("a directory");
     let wal = elsewhere.path().join("wal");
     let flag = format!("--wal-dir={}", text(&wal));
     let mut server = killed_etcd(Program::Reference, &[&flag]);
@@ -238,7 +238,7 @@ fn unapplied_entries_in_two_segments_convert_both_ways() {
 
 #[test]
 fn separate_wal_directory_and_linked_snap_directory_keep_owner_and_mode() {
-    let elsewhere = tempfile::tempdir().expect("a directory");
+    let elsewhere = support::TestDirectory::create().expect("a directory");
     let (wal, snap) = (elsewhere.path().join("wal"), elsewhere.path().join("snap"));
     let flag = format!("--wal-dir={}", text(&wal));
     let mut server = killed_etcd(Program::Reference, &[&flag]);
@@ -277,7 +277,7 @@ fn separate_wal_directory_and_linked_snap_directory_keep_owner_and_mode() {
 fn older_copy_written_over_the_directory_starts_with_either_server() {
     for is_ringd_running in [false, true] {
         let mut server = killed_etcd(Program::Reference, &[]);
-        let copy = tempfile::tempdir().expect("a directory");
+        let copy = support::TestDirectory::create().expect("a directory");
         copy_over(&server.data_directory(), copy.path());
         restart_as(&mut server, Program::Ringd);
         put_keys(&server, 20..25, 100);
@@ -308,7 +308,7 @@ fn older_copy_written_over_the_directory_starts_with_either_server() {
 fn database_older_than_the_last_snapshot_or_newer_than_the_wal_loses_nothing() {
     for (older, warning) in [("snap/db", ""), ("wal", "had not yet written to its WAL")] {
         let mut server = killed_etcd(Program::Reference, &["--snapshot-count=5"]);
-        let copy = tempfile::tempdir().expect("a directory");
+        let copy = support::TestDirectory::create().expect("a directory");
         copy_over(&member_path(&server, ""), copy.path());
         server.restart();
         put_keys(&server, 20..40, 100);

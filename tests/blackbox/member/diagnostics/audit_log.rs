@@ -51,7 +51,7 @@ fn post(server: &Server, path: &str, token: &str, body: &str) {
 
 #[test]
 fn writes_administration_and_refusals_are_recorded_with_their_user() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(&path, &[]);
     enable_auth(&server);
@@ -97,7 +97,7 @@ fn writes_administration_and_refusals_are_recorded_with_their_user() {
 
 #[test]
 fn gateway_locks_and_elections_are_recorded() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(&path, &[]);
     enable_auth(&server);
@@ -137,7 +137,7 @@ fn gateway_locks_and_elections_are_recorded() {
 
 #[test]
 fn filter_keeps_overlapping_ranges_and_the_executed_operations() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(&path, &["--audit-log-prefixes=/in/,/also/"]);
     printed(&server, "put /out/k v");
@@ -168,7 +168,7 @@ fn filter_keeps_overlapping_ranges_and_the_executed_operations() {
 
 #[test]
 fn write_is_recorded_with_its_revision_although_the_client_hung_up() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(&path, &[]);
     let stored = server.with_channel(async |channel| {
@@ -215,7 +215,7 @@ fn write_long_lines(server: &Server, count: usize) {
 
 #[test]
 fn full_file_is_rotated_without_losing_a_line() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let mut server = start(
         &files.path().join("audit.log"),
         &[r#"--audit-log-rotation-config-json={"maxsize": 1}"#],
@@ -231,7 +231,7 @@ fn full_file_is_rotated_without_losing_a_line() {
 
 #[test]
 fn moved_or_deleted_file_is_created_again() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let (path, moved) = (files.path().join("audit.log"), files.path().join("moved"));
     for is_deleted in [false, true] {
         let server = start(&path, &[]);
@@ -247,7 +247,7 @@ fn moved_or_deleted_file_is_created_again() {
 
 #[test]
 fn blocked_file_never_blocks_calls_and_dropped_lines_are_counted() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("pipe");
     assert!(
         Command::new("mkfifo")

@@ -35,7 +35,7 @@ fn refuse(server: &Server, count: usize) {
 
 #[test]
 fn lines_are_bounded_and_count_what_they_omit() {
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(&path, &["--max-txn-ops=300"]);
     server.with_channel(async |channel| {
@@ -69,7 +69,7 @@ fn lines_are_bounded_and_count_what_they_omit() {
 #[test]
 fn refusals_overflow_into_their_own_file_and_rotate_no_record_away() {
     const REFUSALS: usize = 700;
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let path = files.path().join("audit.log");
     let server = start(
         &path,

@@ -170,7 +170,7 @@ fn transaction_is_reported_under_its_largest_put() {
 
 #[test]
 fn denied_read_of_an_audited_key_is_logged_wherever_it_stands_in_a_transaction() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let path = directory.path().join("audit.log");
     let server = audit_log::start(&path, &["--audit-log-prefixes=/bob/,/ann/b"]);
     enable_auth(&server);

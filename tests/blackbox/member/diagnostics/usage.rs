@@ -72,7 +72,7 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
     assert_eq!(figures(&json(&server, "usage /r/l --depth 1")), below);
     run(&server, "usage --limit 1").expect(0, &["quota 10 MB", "\n    /r/pods/  2499", "\n    (other)"]);
 
-    let files = tempfile::tempdir().expect("a directory");
+    let files = support::TestDirectory::create().expect("a directory");
     let (backup, directory) = (files.path().join("backup.db"), server.data_directory());
     printed(&server, &format!("snapshot save {}", backup.display()));
     assert!(server.stop().success());
@@ -164,7 +164,7 @@ fn top_and_the_usage_of_others_keys_need_the_root_role() {
 
 #[test]
 fn links_lack_the_commands_and_abbreviations_keep_their_meaning() {
-    let links = tempfile::tempdir().expect("a directory");
+    let links = support::TestDirectory::create().expect("a directory");
     let run = |name: &str, line: &str| {
         let link = links.path().join(name);
         if !link.exists() {

@@ -150,7 +150,7 @@ fn restorer(program: Program) -> Command {
 
 #[test]
 fn backups_preserve_a_store_across_every_version() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let mut server = Server::start(Program::Etcd351, &["--unsafe-no-fsync"]);
     let revisions = server.with_channel(async |channel| {
         fill(&channel, number_from_environment("RINGD_BACKUP_KEYS", 2_000) as usize).await

@@ -41,7 +41,7 @@ fn change_and_compare(servers: &[Server; 2]) {
 
 #[test]
 fn hashes_equal_etcds_through_several_bumps_compactions_and_restarts() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let files = ["ringd.db", "etcd.db"].map(|name| directory.path().join(name));
     let [ours, theirs] = [files[0].as_path(), files[1].as_path()];
     // etcdutl counts the bump of an empty store from 0.

@@ -11,7 +11,7 @@ use support::server::{Program, tool};
 /// Runs a command line in a new directory that holds two copies of the backup, named `F` and `-F`. Returns the exit
 /// code, the output, and the file names in that directory.
 fn run(mut command: Command, line: &str, backup: &Path) -> (Option<i32>, String, Vec<String>) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     for name in ["F", "-F"] {
         fs::copy(backup, directory.path().join(name)).expect("a copy");
     }
@@ -68,7 +68,7 @@ const OTHERS: &[&str] = &[
 
 #[test]
 fn flags_and_commands_follow_cobra_and_pflag() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Reference, directory.path());
     let mut differences = Vec::new();
     for line in PRINTING.iter().chain(OTHERS) {
@@ -91,7 +91,7 @@ fn flags_and_commands_follow_cobra_and_pflag() {
 #[test]
 fn snapshot_save_works_after_a_separate_flag_value_and_with_a_full_stderr() {
     let server = support::server::Server::subject(&[]);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let file = directory.path().join("backup");
     let mut command = Command::new(ringctl_path());
     command.args(["--endpoints", &server.address(), "snapshot", "save"]);

@@ -191,7 +191,7 @@ fn torn_copy_is_restored_as_one_commit_or_refused() {
     let ((first, hash), mut codes) = (&commits[0], Vec::new());
     for (later, _) in &commits[1..] {
         for offset in [2, 5, 10, 40].map(|pages| first.len().min(later.len()).min(pages * 8192)) {
-            let directory = tempfile::tempdir().expect("a directory");
+            let directory = support::TestDirectory::create().expect("a directory");
             let [torn, data, snapshot] = ["torn", "data", "snapshot"].map(|name| directory.path().join(name));
             fs::write(&torn, [&first[..offset], &later[offset..]].concat()).expect("a file");
             for (verb, target, file) in [

@@ -54,7 +54,7 @@ fn inspection_commands_leave_a_directory_unchanged() {
 
 #[test]
 fn dump_db_prints_the_same_records_as_json() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = super::backup(Program::Ringd, directory.path());
     let lines = ringctl(&["dump-db", text(&backup)]);
     let json = ringctl(&["dump-db", text(&backup), "-w", "json"]);

@@ -177,7 +177,7 @@ fn defrag_works_on_the_directory_of_either_server() {
 
 #[test]
 fn restore_accepts_volumes_that_hold_only_lost_and_found() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let source = Server::start(Program::Ringd, &[]);
     source.put("a", "1");
     let backup = save(&source, directory.path());
@@ -211,7 +211,7 @@ fn restore_accepts_volumes_that_hold_only_lost_and_found() {
 
 #[test]
 fn restore_prints_the_texts_of_etcdutl() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let backup = save(&Server::start(Program::Ringd, &[]), directory.path());
     let restore = |suffix: &str| {
         let tools = [

@@ -83,11 +83,11 @@ fn restore_without_wal_ignores_the_writes_after_the_checkpoint() {
     let mut server = Server::start(Program::Ringd, &[]);
     let stored = server.put("key", "stored");
     server.stop();
-    let checkpoint = fs::read(server.page_file()).expect("the page file");
+    server.hold_checkpoints(true);
     server.restart();
     server.put("key", "only in the WAL");
     server.kill();
-    fs::write(server.page_file(), checkpoint).expect("the checkpoints are undone");
+    server.hold_checkpoints(false);
     let restored = restore(&server, stored, &["--keep-revisions"]);
     assert_eq!(restored.put("key", "later"), stored + 1);
 }

@@ -28,7 +28,7 @@ fn progress_bar_is_shown_only_for_long_work_on_a_terminal() {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Ringd, directory.path());
     let data = |name| files.path().join(name);
     let short = terminal_output(&restore(&backup, &data("short")));

@@ -25,7 +25,7 @@ fn expect_restore_fails(file: &Path, flags: &[&str], expected: &[&str]) {
 
 #[test]
 fn corrupt_and_foreign_backups_are_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Reference, directory.path());
     let valid = fs::read(&backup).expect("the backup");
     let file = directory.path().join("file");
@@ -59,7 +59,7 @@ fn corrupt_and_foreign_backups_are_refused() {
 
 #[test]
 fn a_target_that_is_in_use_is_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Reference, directory.path());
     let at = |name: &str| directory.path().join(name);
     let restore = ["snapshot", "restore", text(&backup), "--data-dir"];
@@ -91,7 +91,7 @@ fn a_target_that_is_in_use_is_refused() {
 /// A killed restore leaves either a complete target or none, and does not obstruct the next attempt.
 #[test]
 fn a_restore_that_is_killed_leaves_all_or_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Reference, directory.path());
     let target = directory.path().join("data");
     let arguments = ["snapshot", "restore", text(&backup), "--data-dir", text(&target)];

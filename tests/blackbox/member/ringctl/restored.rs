@@ -5,7 +5,7 @@ use crate::compression::page_format;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use support::cluster::{Cluster, STEADY};
+use support::cluster::Cluster;
 use support::server::{Program, Server};
 use support::{block_on, etcd};
 
@@ -18,7 +18,7 @@ fn hashes(backup: &Path, revision: &str, form: &str) -> [String; 2] {
 }
 
 fn check_restore(program: Program) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let mut server = Server::start(program, &["--unsafe-no-fsync"]);
     let newest = fill(&server);
     let backup = save(&server, directory.path());
@@ -78,7 +78,7 @@ fn a_backup_of_3_7_is_restored() {
 /// A rollback to a release that reads only page format 1.
 #[test]
 fn a_restore_without_compression_has_page_format_1() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, _) = backup(Program::Ringd, directory.path());
     for (flag, format) in [("--value-compression=false", 1), ("--value-compression", 2)] {
         let restored = Server::prepare(Program::Ringd, &[]);
@@ -98,7 +98,7 @@ async fn newest(server: &Server) -> i64 {
 /// Under the name etcdutl, `--bump-revision` adds exactly its amount and marks earlier revisions as compacted.
 #[test]
 fn bump_revision_matches_etcdutl() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, before) = backup(Program::Reference, directory.path());
     let mut servers = [Program::Ringd, Program::Reference].map(|program| Server::prepare(program, &[]));
     let [ours, theirs] = servers.each_ref().map(Server::data_directory);
@@ -127,9 +127,9 @@ fn bump_revision_matches_etcdutl() {
 /// joins later receives all of it.
 #[test]
 fn backup_bootstraps_a_mixed_cluster() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, revision) = backup(Program::Reference, directory.path());
-    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference, Program::Ringd], &[STEADY]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference, Program::Ringd], &[]);
     cluster.configure_initial_cluster();
     let named = ["one", "two", "three"].iter().zip(&cluster.members);
     let all: Vec<String> = named

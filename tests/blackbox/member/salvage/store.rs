@@ -203,6 +203,7 @@ impl Store {
         assert!(server.stop().success());
         let checkpoint_revision = model.revision;
         let pages = fs::read(server.page_file()).expect("the page file");
+        server.hold_checkpoints(true);
         server.restart();
         block_on(async {
             let mut writer = Writer::login(&server, &mut model).await;
@@ -210,8 +211,7 @@ impl Store {
             writer.round(2).await;
         });
         server.kill();
-        // On a busy machine, round 2 lasts long enough for further checkpoints.
-        fs::write(server.page_file(), &pages).expect("the page file is put back");
+        server.hold_checkpoints(false);
         let mut wal = vec![0; WAL_BYTES];
         let file = fs::File::open(segment(&server)).expect("the segment");
         file.read_exact_at(&mut wal, 0).expect("a read");
@@ -294,12 +294,12 @@ pub struct Salvaged {
     pub stderr: String,
     report: Vec<Value>,
     pub backup: PathBuf,
-    _directory: tempfile::TempDir,
+    _directory: support::TestDirectory,
 }
 
 /// Runs `ringctl salvage`. The flag `--root-password-file` is given its value here.
 pub fn salvage(source: &Path, flags: &[&str]) -> Salvaged {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = support::TestDirectory::create().expect("a temporary directory");
     let (backup, password) = (directory.path().join("backup"), directory.path().join("password"));
     fs::write(&password, format!("{NEW_PASSWORD}\n")).expect("a password file");
     let mut command = command(&["salvage", text(source), text(&backup), "-w", "json"]);

@@ -164,7 +164,7 @@ fn all_spans_arrive_after_one_unavailable() {
 
 #[test]
 fn collector_address_may_be_a_unix_socket() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = support::TestDirectory::create().expect("a directory");
     let socket = directory.path().join("collector");
     let collector = MockTraceCollector::unreachable();
     collector.listen_at(&socket);

@@ -302,7 +302,7 @@ fn compacted_state_is_reverted_from_a_backup_by_time() {
 
 #[test]
 fn new_commands_are_absent_from_etcds_tools_and_keep_abbreviations() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     for name in ["etcdctl", "etcdutl"] {
         let link = directory.path().join(name);
         std::os::unix::fs::symlink(ringctl_path(), &link).unwrap();

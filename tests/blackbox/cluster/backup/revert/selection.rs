@@ -81,7 +81,7 @@ fn key_or_pattern_that_matches_nothing_is_an_error() {
 
 #[test]
 fn key_flag_names_only_the_private_key_of_a_certificate() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_string()]).unwrap();
     let [cert, key] = ["cert", "key"].map(|name| directory.path().join(name).display().to_string());
     std::fs::write(&cert, issued.cert.pem()).unwrap();

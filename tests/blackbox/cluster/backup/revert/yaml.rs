@@ -32,7 +32,7 @@ fn every_command_prints_the_object() {
     watch.wait().unwrap();
     assert_eq!(watched, events);
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = support::TestDirectory::create().unwrap();
     let file = directory.path().join("snapshot").display().to_string();
     printed(&server, &format!("snapshot save {file}"));
     assert_eq!(
