@@ -2,8 +2,12 @@
 
 import gzip
 import io
+import os
 import tarfile
 from pathlib import PurePosixPath
+
+# The tests package large debug builds, and lower this.
+GZIP_LEVEL = int(os.environ.get("RINGD_GZIP_LEVEL", "6"))
 
 
 class Archive:
@@ -52,4 +56,4 @@ class Archive:
 
 def compressed(content: bytes, time: int) -> bytes:
     """As `gzip` writes it, without the name of a file."""
-    return gzip.compress(content, compresslevel=6, mtime=time)
+    return gzip.compress(content, compresslevel=GZIP_LEVEL, mtime=time)

@@ -101,7 +101,7 @@ class Packages(unittest.TestCase):
             built.mkdir()
             for program in ("ringd", "ringctl"):
                 run("strip", "-o", built / program, TARGET / "debug" / program)
-            run(ROOT / "scripts/package", "--programs", built, "--output", cls.packages)
+            run("env", "RINGD_GZIP_LEVEL=0", ROOT / "scripts/package", "--programs", built, "--output", cls.packages)
 
     def package(self, pattern: str) -> Path:
         found = list(self.packages.glob(pattern))
