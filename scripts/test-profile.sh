@@ -1,6 +1,4 @@
 # Sourced by the scripts that run all tests. Cargo.toml has the build profile.
 
-# Incremental builds pay off only from the second one on.
-[[ -z "${CI:-}" ]] || export CARGO_INCREMENTAL=0
 # Nobody debugs the programs in Go. With the same flags everywhere, each package is compiled once.
 export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"

@@ -40,6 +40,9 @@ jobs:
       options: --privileged --init --cgroupns=host --volume /dev:/dev
     env:
       RINGD_CACHE: /var/cache/ringd
+      GOCACHE: /var/cache/ringd/go-build
+      # Incremental builds pay off only from the second one on.
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v6
         with:
@@ -60,3 +63,4 @@ jobs:
           path: |
             target/steps
             target/nextest
+            target/failed-tests
