@@ -259,10 +259,7 @@ impl WorkloadProfile {
     /// A transaction whose branches write each key at most once, as the API requires.
     fn txn(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         let key = self.key(random);
-        let newest = model
-            .newest_at(model.revision())
-            .get(key.as_str())
-            .map(|record| (*record).clone());
+        let newest = model.version_at(&key, model.revision());
         let condition = match newest {
             Some(record) if random.coin() => TxnCompareCondition::Value(record.value.clone()),
             Some(record) => TxnCompareCondition::Version(record.version),

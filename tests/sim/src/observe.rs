@@ -1,7 +1,7 @@
 //! Reads a member's entire state and compares it with the model.
 
 use super::member::page_file;
-use super::model::{ModelKeyVersion, ReferenceKvStore};
+use super::model::ReferenceKvStore;
 use bytes::Bytes;
 use ringd_disk::faulty::FaultyDisk;
 use ringd_disk::medium::SeededRng;
@@ -185,19 +185,11 @@ impl ObservedMemberState {
 /// Describes the first key version that differs from the model. All versions above the compact revision must exist, and
 /// so must older ones that are visible at it. Versions that compaction removes may still exist.
 fn differing_record(records: &[StoredRecord], model: &ReferenceKvStore) -> Option<String> {
-    let compact_revision = model.compact_revision();
-    let kept = model.newest_at(compact_revision);
-    let is_required = |record: &ModelKeyVersion| {
-        record.revision.main > compact_revision
-            || kept
-                .get(record.key.as_str())
-                .is_some_and(|newest| newest.revision == record.revision && !record.tombstone)
-    };
     let mut found = records.iter().peekable();
     for expected in model.history() {
         let here = found.next_if(|(revision, _, _)| *revision == expected.revision);
         match here {
-            None if is_required(expected) => {
+            None if model.is_uncompacted(expected) => {
                 return Some(format!(
                     "the record {:?} of {} is missing",
                     expected.revision, expected.key

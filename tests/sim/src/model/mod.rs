@@ -286,20 +286,20 @@ impl ReferenceKvStore {
 
     /// A key's version at a main revision; `None` if the key did not exist then.
     pub fn alive_at(&self, key: &str, main: i64) -> Option<&Arc<ModelKeyVersion>> {
-        let versions = self.versions.get(key)?;
-        let count = versions.partition_point(|record| record.revision.main <= main);
-        versions[..count].last().filter(|record| !record.tombstone)
+        self.version_at(key, main).filter(|record| !record.tombstone)
+    }
+
+    /// A key's newest version as of a main revision, which may be a tombstone.
+    pub fn version_at(&self, key: &str, main: i64) -> Option<&Arc<ModelKeyVersion>> {
+        newest_of(self.versions.get(key)?, main)
     }
 
     /// The mod revisions of the keys in a range, as of revision `main`.
     pub fn range(&self, key: &str, end: Option<&str>, main: i64) -> Vec<Revision> {
         let keys = self.versions.range(key.to_string()..);
-        keys.map(|(key, _)| key.as_str())
-            .take_while(|other| match end {
-                Some(end) => *other < end,
-                None => *other == key,
-            })
-            .filter_map(|key| self.alive_at(key, main))
+        keys.take_while(|(other, _)| end.map_or(*other == key, |end| other.as_str() < end))
+            .filter_map(|(_, versions)| newest_of(versions, main))
+            .filter(|record| !record.tombstone)
             .map(|record| record.revision)
             .collect()
     }
@@ -312,8 +312,15 @@ impl ReferenceKvStore {
 
     /// The newest version of every key as of a main revision, tombstones included.
     pub fn newest_at(&self, main: i64) -> BTreeMap<&str, &Arc<ModelKeyVersion>> {
-        let until = self.history.iter().take_while(|record| record.revision.main <= main);
-        until.map(|record| (record.key.as_str(), record)).collect()
+        let keys = self.versions.iter();
+        keys.filter_map(|(key, versions)| Some((key.as_str(), newest_of(versions, main)?)))
+            .collect()
+    }
+
+    /// Whether the last compaction has kept a key version: it is newer, or was alive at the compact revision.
+    pub fn is_uncompacted(&self, record: &ModelKeyVersion) -> bool {
+        let kept = || self.alive_at(&record.key, self.compact_revision);
+        record.revision.main > self.compact_revision || kept().is_some_and(|kept| kept.revision == record.revision)
     }
 
     /// The HashKV at revision `main`, by etcd's rules. Of the key versions up to the compact revision, it covers those
@@ -518,4 +525,9 @@ impl ReferenceKvStore {
             keys.remove(&record.key);
         }
     }
+}
+
+/// The newest of one key's versions as of a main revision.
+fn newest_of(versions: &[Arc<ModelKeyVersion>], main: i64) -> Option<&Arc<ModelKeyVersion>> {
+    versions[..versions.partition_point(|record| record.revision.main <= main)].last()
 }
