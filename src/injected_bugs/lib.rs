@@ -64,6 +64,16 @@ pub enum ServerBug {
     ResendsOnHeartbeat,
     /// A member takes its own limit for the cluster's, although a quorum has more room.
     ImposesOwnLimit,
+    /// Writes near the quota do not wait for the checkpoint that may free it.
+    OutrunsCheckpoint,
+    /// A write that needs the WAL's next segment is refused instead of waiting for it.
+    RefusesBeforeSegment,
+    /// A member whose disk was full never accepts writes again.
+    StaysFull,
+    /// The quota omits all free pages, as if slow readers had added them.
+    OverstatesReaders,
+    /// A write is refused whenever another proposal is pending.
+    RefusesConcurrentWrites,
     /// A proposal that its client has withdrawn is proposed all the same.
     IgnoresWithdrawals,
     /// A member that was cut off proposes its pending writes again.

@@ -4,6 +4,7 @@ use super::CheckpointScheduler;
 use super::phase::Phase;
 use crate::limits::CHECKPOINT_QUOTA_MARGIN;
 use crate::limits::pages::{PADDING_FACTOR, RESERVE_TOMBSTONES_BYTES_MAX};
+use ringd_injected_bugs::is_injected;
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::state::State;
@@ -38,8 +39,13 @@ impl CheckpointScheduler {
         const SPARSE_BYTES_MAX: u64 = 128 << 10;
         let stored = self.store.size();
         let empty = if stored <= SPARSE_BYTES_MAX { stored / 2 } else { 0 };
+        let added_by_readers = if is_injected!(OverstatesReaders) {
+            stored.saturating_sub(self.store.size_in_use())
+        } else {
+            self.added_by_readers()
+        };
         self.size()
-            .saturating_sub(self.store.totals.padding_bytes.max(empty) + self.added_by_readers())
+            .saturating_sub(self.store.totals.padding_bytes.max(empty) + added_by_readers)
     }
 
     /// An estimate of the length of a snapshot in etcd's format, which errs on the high side. Compacted records count

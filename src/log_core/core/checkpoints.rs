@@ -44,12 +44,6 @@ impl LogCore {
         self.storage.checkpoints().store()
     }
 
-    /// The bytes of the page file that slow readers have added, and that the quota omits.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn added_by_readers(&self) -> u64 {
-        self.storage.checkpoints().added_by_readers()
-    }
-
     /// Holds the checkpoints that nobody has requested, or releases them.
     #[cfg(any(test, feature = "testing"))]
     pub fn hold_checkpoints(&mut self, are_held: bool) {

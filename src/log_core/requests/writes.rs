@@ -41,6 +41,9 @@ impl Requests {
             _ if !health.may(cx, Operation::Propose) => {
                 return cx.replies.fail(proposal.waiter, RequestDropReason::Stopping);
             }
+            _ if is_injected!(RefusesConcurrentWrites) && self.proposals.count() > 0 => {
+                return self.follow(cx, storage, Verdict::Refuse(proposal), now);
+            }
             None if self.proposals.is_full_for_urgent(proposal.payload.len()) => {
                 return self.follow(cx, storage, Verdict::Refuse(proposal), now);
             }

@@ -8,6 +8,7 @@ use crate::limits::{STANDBY_INDEX_ALARM_PERCENT, STANDBY_INDEX_REFUSAL_PERCENT, 
 use crate::mailbox::profile::SpaceShortage;
 use bytes::Bytes;
 use ringd_flow::WriteCost;
+use ringd_injected_bugs::is_injected;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
@@ -123,7 +124,7 @@ impl StorageSpaceTracker {
     pub(crate) fn awaits_checkpoint(&self, facts: SpaceFacts<'_>) -> bool {
         let lacks = |bytes| self.lack(bytes, false, facts.state, facts.checkpoints).is_some();
         let bytes = facts.checkpoints.growth_beside_checkpoint(facts.state) as usize;
-        bytes > 0 && lacks(bytes) && !lacks(0)
+        bytes > 0 && lacks(bytes) && !lacks(0) && !is_injected!(OutrunsCheckpoint)
     }
 
     /// A full standby cluster accepts only the batches that free space.

@@ -2,6 +2,7 @@
 
 use super::{LimitScope, StorageSpaceTracker};
 use crate::checkpoint::CheckpointScheduler;
+use ringd_injected_bugs::is_injected;
 use ringd_storage::pages::PageStore;
 use ringd_storage::wal;
 use std::time::Duration;
@@ -59,6 +60,7 @@ impl StorageSpaceTracker {
         if self.disk.pages_are_full && checkpoints.has_space() {
             self.disk.pages_are_full = false;
         }
+        self.disk.pages_are_full |= is_injected!(StaysFull) && self.disk.shortage.is_some();
         if !wal.no_space() {
             self.disk.wal_expects_since = None;
             if !self.disk.pages_are_full && self.disk.shortage.take().is_some() {
@@ -85,6 +87,7 @@ impl StorageSpaceTracker {
             && self.disk.shortage.is_none()
             && self.expects_segment_within(WAL_SPACE_WAIT, wal, now)
             && !fits_without_segment(bytes, wal, checkpoints)
+            && !is_injected!(RefusesBeforeSegment)
     }
 
     /// Whether the WAL has lacked its next segment for less than `limit`, and has had an older one to remove.

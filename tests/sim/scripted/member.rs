@@ -1,5 +1,6 @@
 //! Scripts for a single member.
 
+use ringd_injected_bugs::ServerBug::*;
 use ringd_sim::cluster::Feature::{self, *};
 use ringd_sim::cluster::InjectedBug::{self, *};
 use ringd_sim::cluster::Step::{self, *};
@@ -17,6 +18,11 @@ fn assert_passes(feature: Feature, steps: &[Step]) {
 
 fn assert_detected(bug: InjectedBug, expected: &str, feature: Feature, steps: &[Step]) {
     SUITE.assert_detects(bug, expected, |seed, bug| run_script(seed, bug, &[Standalone, feature], steps));
+}
+
+/// For a member with a small quota, on which no reader pins pages or delays compactions.
+fn assert_detected_without_readers(bug: InjectedBug, expected: &str, steps: &[Step]) {
+    SUITE.assert_detects(bug, expected, |seed, bug| run_script(seed, bug, &[Standalone, SmallQuota, NoReaders], steps));
 }
 
 /// A power cut may keep all unsynced writes, so there are many.
@@ -101,6 +107,51 @@ fn missing_lease_expiry_is_detected() {
 fn write_above_the_quota_is_detected() {
     let steps = [Load(1), Until(|stats| stats.alarms_raised > 0)];
     assert_detected(QuotaIgnored, "the quota was exhausted", SmallQuota, &steps);
+}
+
+/// The deleted values leave free pages at the start of the file, too few to move others there.
+#[test]
+fn quota_that_exempts_pages_without_a_reader_is_detected() {
+    let store = |key| Store { key, bytes: 100_000 };
+    let delete = Request(1, Op::Delete { key: "key".into(), end: Some("key0005".into()) });
+    let mut steps = Vec::from_iter((0..32).map(store));
+    steps.extend([Checkpoint(1), delete, Quiesce, Compact, Checkpoint(1)]);
+    steps.extend((32..52).map(store));
+    assert_detected_without_readers(Server(OverstatesReaders), "the quota was exhausted", &steps);
+}
+
+/// No more than two values are uncompacted at any time.
+#[test]
+fn alarm_for_writes_that_outrun_a_checkpoint_is_detected() {
+    let mut steps = vec![StallCheckpoints(1, 12_000), Run(1_000)];
+    steps.extend(vec![[Store { key: 0, bytes: 100_000 }, Compact]; 44].concat());
+    assert_detected_without_readers(Server(OutrunsCheckpoint), "did not fill the quota", &steps);
+}
+
+/// Each put begins a segment. The last one needs a segment for which the removal of a retained one makes room.
+#[test]
+fn refusal_just_before_a_segment_is_removed_is_detected() {
+    let put = Store { key: 0, bytes: 600_000 };
+    assert_detected(Server(RefusesBeforeSegment), "lacked space for a WAL segment for only", RetainedSegments, &[
+        put.clone(), put.clone(), Compact, Checkpoint(1), Run(2_000),
+        FillDisk(1), StallDisk(1, 5), put.clone(), put, Run(500),
+    ]);
+}
+
+/// The last put waits for the checkpoint, because the earlier ones have taken half of the quota.
+#[test]
+fn write_behind_a_stalled_checkpoint_is_refused_with_too_many_requests() {
+    assert_passes(SmallQuota, &[
+        StallDisk(1, 100), StallCheckpoints(1, 10_000), Run(1_000),
+        Put(1, 1_100_000), Quiesce, Put(1, 1_100_000), Quiesce,
+        Put(1, 1), Until(|stats| stats.overload_refusals > 0),
+    ]);
+}
+
+#[test]
+fn refusal_after_the_disk_has_space_again_is_detected() {
+    let steps = [FillDisk(1), Load(1), Until(|stats| stats.refused > 0)];
+    assert_detected(Server(StaysFull), "NoSpace although it has space", SmallBudget, &steps);
 }
 
 #[test]

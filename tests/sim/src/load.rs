@@ -55,14 +55,20 @@ pub struct LargeRequestMix {
 /// etcd's default for `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: u64 = 128;
 
-/// Returns at least `length` incompressible bytes.
+/// Returns at least `length` incompressible bytes, which begin with their seed.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut random = SeededRng::new(seed);
     let mut bytes = Vec::with_capacity(length + 8);
+    bytes.extend_from_slice(&seed.to_le_bytes());
     while bytes.len() < length {
         bytes.extend_from_slice(&random.bits().to_le_bytes());
     }
     bytes
+}
+
+/// Whether a value is a prefix of [`noise`].
+pub(crate) fn is_noise(value: &[u8]) -> bool {
+    (value.first_chunk()).is_some_and(|seed| noise(u64::from_le_bytes(*seed), value.len()).starts_with(value))
 }
 
 impl WorkloadProfile {

@@ -21,7 +21,7 @@ use ringd_flow::{BacklogShare, Backpressure, Flow, WatchPressure, WriteBacklog, 
 use ringd_log_core::boot;
 use ringd_log_core::budget::MemoryBudget;
 use ringd_log_core::core::LogCore;
-use ringd_log_core::mailbox::messages::{Reply, Request};
+use ringd_log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd_memory::pool::Class;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use std::collections::BTreeMap;
@@ -353,7 +353,17 @@ impl OverloadRun {
         let is_measured = (SETTLED..WATCHES_LAG).contains(&self.elapsed());
         let latency = now - write.since;
         let Reply::Applied { wait, .. } = reply else {
-            return if *index == LIGHT {
+            return if matches!(
+                reply,
+                Reply::Dropped {
+                    reason: RequestDropReason::NoSpace,
+                    ..
+                }
+            ) {
+                Err(format!(
+                    "write {token} was refused for space, although the member has no limit"
+                ))
+            } else if *index == LIGHT {
                 Err(format!("fairness: the light flow got {reply:?}"))
             } else {
                 Ok(0)

@@ -209,6 +209,8 @@ pub struct RunStats {
     pub saturated_iterations: u64,
     /// Requests rejected for lack of space.
     pub refused: u64,
+    /// Requests rejected with `TooManyRequests`.
+    pub overload_refusals: u64,
     /// NOSPACE alarms that members raised.
     pub alarms_raised: u64,
     /// NOSPACE alarms that members disarmed by themselves.

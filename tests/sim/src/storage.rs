@@ -28,6 +28,11 @@ impl PageStoreDriver {
         }
     }
 
+    /// Whether any startup may turn compression on.
+    pub fn may_compress(&self) -> bool {
+        !self.is_plain
+    }
+
     /// Draws random page store options for the member's next startup.
     pub fn configure(&mut self, boot: &mut BootOptions) {
         boot.pages.compression.is_enabled = !self.is_plain && self.random.below(3) > 0;

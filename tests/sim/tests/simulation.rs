@@ -47,6 +47,14 @@ fn nothing_acknowledged_is_lost_with_delta_entries() {
 }
 
 #[test]
+fn refusals_have_a_cause_near_the_quota() {
+    let percentages = [(Standalone, 100), (SmallQuota, 100), (NoReaders, 50)];
+    (SUITE.run(8, |seed| run(seed, &percentages)))
+        .covers(counters! { acknowledged refused alarms_raised })
+        .covers_in_long_runs(counters! { alarms_disarmed });
+}
+
+#[test]
 fn flows_get_their_shares_under_overload() {
     SUITE.run(12, |seed| overload::run(seed, OverloadBug::None)).covers(&[
         ("writes applied", |report| report.applied),

@@ -1,10 +1,14 @@
 //! Checks the NOSPACE alarms that members raise and disarm by themselves.
 //!
-//! Unless a member has a quota, the only possible cause of an alarm is a key index that fills its share of the memory
-//! budget. Index sizes differ between members, because each removes compacted keys at its own pace. The model therefore
-//! takes alarms from the log, and this checker validates each one against the member that proposed it:
+//! The cause of an alarm is a quota (`refusals`), or a key index that fills its share of the memory budget. Index sizes
+//! differ between members, because each removes compacted keys at its own pace. The model therefore takes alarms from
+//! the log, and this checker validates each one against the member that proposed it:
 //!
-//! * A member may raise its alarm only if its index was full when it admitted or applied a write that needs space.
+//! * A member may raise its alarm only if its index or its quota was full when it admitted or applied a write that
+//!   needs space.
+//!
+//! For a member without a quota:
+//!
 //! * It may disarm its alarm, or an absent member's, only if an eighth of its own share was free under the alarm.
 //! * It must disarm its own then, unless its process has restarted since it raised the alarm.
 
@@ -77,7 +81,7 @@ struct MemberAlarmState {
 pub struct AlarmAudit {
     /// The size limit of the key index, in bytes: its part of the memory budget.
     index_max: usize,
-    /// Whether a quota may be the cause, so that the index sizes prove nothing.
+    /// Whether a quota may be the cause, so that the index sizes do not show when an alarm ends.
     pub has_quota: bool,
     processes: BTreeMap<u64, MemberAlarmState>,
     /// The request IDs of the alarm proposals that were already validated.
@@ -117,6 +121,11 @@ impl AlarmAudit {
         self.processes.entry(member).or_default().may_raise |= index_bytes >= self.index_max;
     }
 
+    /// Records that a member has a write for which its quota may have no room.
+    pub fn on_full_quota(&mut self, member: u64) {
+        self.processes.entry(member).or_default().may_raise = true;
+    }
+
     /// Records the index size of a member that knows of an alarm.
     pub fn on_alarm_active(&mut self, member: u64, index_bytes: usize) {
         let has_margin = self.has_margin(index_bytes);
@@ -140,11 +149,17 @@ impl AlarmAudit {
         if request.alarm != AlarmType::Nospace as i32 {
             return Err(format!("a member proposed the unexpected {request:?}"));
         }
+        let process = self.processes.entry(member).or_default();
+        let is_raise = request.action == AlarmAction::Activate as i32;
         if self.has_quota {
+            if is_raise && !process.may_raise {
+                return Err(format!(
+                    "member {member} raised NOSPACE although its data did not fill the quota"
+                ));
+            }
             return Ok(());
         }
-        let process = self.processes.entry(member).or_default();
-        let violation = if request.action == AlarmAction::Activate as i32 {
+        let violation = if is_raise {
             process.raises.insert(id);
             (!process.may_raise).then_some("raised NOSPACE although its index did not fill")
         } else {

@@ -3,6 +3,7 @@
 use super::clock::Clock;
 use super::contact::ContactObserver;
 use super::host::SimulatedHost;
+use super::refusals::{QuotaAudit, RefusalAudit};
 use super::roles::{LEARNERS_MAX, MAX_LAG, RolePlan, STABLE_TIME};
 use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw, page_file};
@@ -13,7 +14,7 @@ use crate::startup::SimulatedClock;
 use crate::swarm::SeedDerivedConfig;
 use crate::watchers::SimulatedWatchers;
 use raft::eraftpb::{Entry, Message};
-use ringd_disk::disk::Disk;
+use ringd_disk::disk::{Disk, DiskCompletion};
 use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_disk::medium::SeededRng;
 use ringd_log_core::RepairAllowance;
@@ -56,7 +57,13 @@ pub struct Member {
     pub lifetimes: u64,
     pub clock: Clock,
     pub contact: ContactObserver,
+    pub refusals: RefusalAudit,
+    /// Only a standalone member can have a quota.
+    pub quota: Option<QuotaAudit>,
     host: SimulatedHost,
+    /// The page store gets no completions before this true time.
+    pub checkpoint_stalled_us: u64,
+    withheld_completions: Vec<DiskCompletion>,
     /// Whether the last loop iteration left work.
     is_busy: bool,
     /// The clock's reading at startup.
@@ -172,6 +179,8 @@ pub struct ClusterConfig {
     /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
     pub pre_vote: bool,
+    /// Whether watches and slow reads run beside the writes.
+    pub has_readers: bool,
     /// The member that supports no cluster feature, like etcd; 0 for none.
     pub older_member: u64,
     /// Whether each startup draws the member's `--value-deltas`.
@@ -238,12 +247,16 @@ impl Member {
             cluster_id: CLUSTER_ID,
             disk: FaultyDisk::new(seed),
             host: SimulatedHost::new(seed),
+            checkpoint_stalled_us: 0,
+            withheld_completions: Vec::new(),
             is_busy: true,
             core: None,
             boot,
             lifetimes: 0,
             clock: Clock::default(),
             contact: ContactObserver::default(),
+            refusals: RefusalAudit::default(),
+            quota: None,
             started_us: 0,
             wake_us: 0,
             paused_us: 0,
@@ -300,6 +313,11 @@ impl Member {
         crate::deltas::draw_flag(&mut self.boot.options, random);
     }
 
+    /// Whether the log core waits for a disk operation.
+    pub fn awaits_disk(&self) -> bool {
+        self.disk.in_flight() > 0 || !self.withheld_completions.is_empty()
+    }
+
     pub fn sync_us(&self) -> u64 {
         self.sync_us
     }
@@ -329,6 +347,7 @@ impl Member {
     /// Starts the member, and schedules its first loop iteration for when the startup's disk I/O has completed.
     pub fn start(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
         self.disk.clear_faults();
+        self.disk.clear_events();
         self.is_disk_failing = false;
         let mut core = self.try_start(true_us)?;
         core.seed_election_timeouts(timeouts);
@@ -338,6 +357,8 @@ impl Member {
         (self.applied, self.scanned, self.revision) = (0, 0, 0);
         self.deadlines.clear();
         self.contact = ContactObserver::default();
+        self.refusals = RefusalAudit::default();
+        self.quota.iter_mut().for_each(QuotaAudit::on_process_start);
         self.reads.forget();
         self.watchers.restarted(&core, Duration::ZERO);
         self.host.start(&mut core);
@@ -476,6 +497,7 @@ impl Member {
 
     fn clear_volatile_state(&mut self) {
         self.core = None;
+        self.withheld_completions.clear();
         self.former_urls.clear();
         self.inbox.clear();
         self.requests.clear();
@@ -540,10 +562,11 @@ impl Member {
             core.handle(0, request, now);
         }
         has_work |= self.host.before_iteration(core)?;
-        let mut completions = Vec::new();
+        let mut completions = std::mem::take(&mut self.withheld_completions);
         self.disk.poll(&mut completions);
-        if self.canary == InjectedBug::CheckpointHangs {
-            completions.retain(|completion| !core.pages().owns(completion.token));
+        if self.canary == InjectedBug::CheckpointHangs || self.disk.now() < self.checkpoint_stalled_us {
+            let of_pages = completions.extract_if(.., |completion| core.pages().owns(completion.token));
+            self.withheld_completions.extend(of_pages);
         }
         for completion in completions {
             has_work = true;

@@ -7,9 +7,9 @@
 //!
 //! The checks are: all members apply the same entry at each index (`ledger`), every response matches the model, the
 //! client history is linearizable (`linearizability`), watches are correct on every member, leases do not expire early
-//! (`leases`), members raise and disarm NOSPACE at the right index sizes (`alarms`), each term has at most one leader,
-//! and all members end with the same state. An [`InjectedBug`] injects a deliberate bug to show that the checks
-//! detect it.
+//! (`leases`), members raise and disarm NOSPACE at the right index sizes (`alarms`), each refusal of a write has a
+//! cause (`refusals`), each term has at most one leader, and all members end with the same state. An [`InjectedBug`]
+//! injects a deliberate bug to show that the checks detect it.
 //!
 //! [`run`] draws the [`Feature`]s and the faults. [`run_script`] is given them, for a canary or a rare event.
 //! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions (`audit`).
@@ -23,6 +23,7 @@ pub mod leases;
 mod ledger;
 mod member;
 mod network;
+mod refusals;
 mod roles;
 pub mod site;
 mod world;

@@ -7,7 +7,7 @@ use crate::load::request;
 use crate::model::Op;
 use prost::Message;
 use ringd_flow::WriteCost;
-use ringd_log_core::mailbox::messages::{Reply, Request};
+use ringd_log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 
@@ -83,6 +83,14 @@ impl Site {
                 self.stats.acknowledged += 1;
                 self.truth.writes.insert(token);
                 self[host].process.writes.push(token);
+            }
+            Reply::Dropped {
+                reason: reason @ (RequestDropReason::NoSpace | RequestDropReason::TooManyRequests),
+                ..
+            } => {
+                return Err(format!(
+                    "m{host} refused a write with {reason:?}, although it has no limit and no load"
+                ));
             }
             Reply::Checkpointed { .. } => self.request(host, |token| Request::NewestCheckpoint { token }),
             Reply::NewestCheckpoint { checkpoint, .. } => {

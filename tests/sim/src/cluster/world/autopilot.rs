@@ -112,7 +112,11 @@ impl SimulatedCluster {
         };
         let profile = core.autopilot().own_profile();
         self.audit.on_space_report(own, peer, profile.space.lacks.is_some());
+        let is_short = self.members[&peer].refusals.is_volume_short();
         let member = self.members.get_mut(&own).expect("the member exists");
+        if is_short {
+            member.refusals.on_short_peer(peer);
+        }
         member.requests.push(Request::PeerProfile { profile });
         member.wake(now_us);
         true

@@ -7,8 +7,10 @@ use crate::linearizability::{Response, Row};
 use crate::load::{LONG_TTL_S, SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::model::{ExpectedResponse, Op};
 use crate::observe::published;
+use bytes::Bytes;
 use prost::Message as _;
-use ringd_flow::WriteCost;
+use ringd_flow::limits::URGENT_FLOW_BYTES;
+use ringd_flow::{Flow, WriteCost};
 use ringd_log_core::core::LogCore;
 use ringd_log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_log_core::mailbox::messages::{Reply, Request, RequestDropReason};
@@ -199,7 +201,8 @@ impl SimulatedCluster {
             id: token,
             ..Default::default()
         });
-        let (payload, target) = (request.encode_to_vec().into(), &self.members[&member]);
+        let payload = Bytes::from(request.encode_to_vec());
+        let target = self.members.get_mut(&member).expect("the member is up");
         let has_other_base = self.canary == InjectedBug::OtherDeltaBase;
         let deadline = self
             .mixed
@@ -209,12 +212,12 @@ impl SimulatedCluster {
         let core = target.core.as_ref().expect("the member is up");
         let delta = deltas::encode(core, &target.disk, &payload, has_other_base);
         self.report.unused_deltas += u64::from(delta.is_some() && !core.raft_status().uses_deltas());
-        let quota = target.boot.options.quota_bytes;
-        let uncharged = core.pages().totals.padding_bytes + core.added_by_readers();
-        let charged_size = core.pages().size().saturating_sub(uncharged);
-        if op.uses_quota() && quota.is_some_and(|quota| charged_size >= quota) {
-            self.standalone.above_quota.insert(token);
-        }
+        // As in the server, only a small write that adds no data bypasses flow control. Where the order of
+        // the requests is checked, it must not overtake a queued write.
+        let keeps_order = self.ledger.is_ordered && target.refusals.has_writes();
+        let is_urgent = !op.uses_quota() && payload.len() as u64 <= URGENT_FLOW_BYTES && !keeps_order;
+        let now = target.now(self.now_us);
+        target.refusals.on_write(token, &op, payload.len(), now, deadline);
         let request = Request::Propose {
             token,
             id: token,
@@ -224,7 +227,7 @@ impl SimulatedCluster {
                 quota::entry_bytes(&request) * usize::from(self.canary != InjectedBug::QuotaIgnored),
             ),
             deadline,
-            flow: None,
+            flow: (!is_urgent).then(Flow::default),
             based_on: None,
         };
         let number = self.history.invoke(op.clone());
@@ -373,7 +376,9 @@ impl SimulatedCluster {
         {
             // Check the reply even if its client has timed out.
             let output = self.check_response(token, outcome, view)?;
-            self.run_ranges(member, token, outcome, hold.clone());
+            if self.plan.has_readers {
+                self.run_ranges(member, token, outcome, hold.clone());
+            }
             if let Some(PendingRequest {
                 kind: RequestKind::Operation(number),
                 term,
@@ -487,7 +492,7 @@ impl SimulatedCluster {
             ));
         }
         if self.plan.is_standalone {
-            self.check_standalone_response(token, &actual, view)?;
+            self.check_previous_value(&actual, view)?;
         }
         Ok(error.map_or(Response::Applied(actual.detail), |_| Response::Failed))
     }

@@ -74,8 +74,12 @@ pub enum Feature {
     SmallIndex,
     /// Large values, with the smallest memory budget and page cache.
     SmallBudget,
-    /// In a script, the standalone member has a small quota, and large values.
+    /// The standalone member has a small quota, and large values.
     SmallQuota,
+    /// The standalone member retains three WAL segments.
+    RetainedSegments,
+    /// No watch or slow read runs beside the writes, so no reader pins a page.
+    NoReaders,
     /// In a script, clients also compact.
     Compactions,
 }
@@ -183,6 +187,7 @@ pub fn configure(seed: u64, features: &[Feature], canary: InjectedBug, is_script
         may_pad_batches: !(is_scripted && has(Rewrites)),
         strict_reconfiguration: !is_scripted && random.coin(),
         pre_vote: !has(NoPreVote),
+        has_readers: !has(NoReaders),
         older_member: first_of(&[(OlderInitialMember, 2), (OlderFourth, 4)]).map_or(0, |(_, id)| id),
         switches_deltas: has(DeltaFlags),
         has_native_snapshots: has(NativeSnapshots),

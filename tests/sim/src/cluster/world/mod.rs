@@ -556,7 +556,7 @@ impl SimulatedCluster {
             return Err(format!("member {id} serves clients before it has caught up"));
         }
         let is_due = self.plan.is_standalone || self.check_random.below(ITERATIONS_PER_WATCH_ITERATION) == 0;
-        if !is_due || member.is_diverged {
+        if !is_due || member.is_diverged || !self.plan.has_readers {
             return Ok(());
         }
         let served = member.watchers.iterate(core, &member.disk, self.ledger.model(), now);

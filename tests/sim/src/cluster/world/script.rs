@@ -6,6 +6,7 @@ use super::failover::Fault;
 use super::pods::operator::PodStep;
 use crate::cluster::network::NetworkConditions;
 use crate::cluster::{RunStats, SimulatedCluster};
+use crate::load::noise;
 use crate::member::page_file;
 use crate::model::Op;
 use ringd_log_core::mailbox::messages::{MemberChange, Request};
@@ -65,6 +66,8 @@ pub enum Step {
     JumpClock(u64, u64),
     /// Makes each operation of a member's disk take this time.
     StallDisk(u64, u64),
+    /// For this time, no operation on a member's page file completes.
+    StallCheckpoints(u64, u64),
     /// Makes the syncs of all members take this time.
     SlowSyncs(u64),
     /// Fails a member's next write to its WAL.
@@ -112,6 +115,11 @@ pub enum Step {
     ExpectPuts(u64, usize, u64),
     /// Checks that the leader stays if its followers' syncs take this time, and its own twice as long.
     ExpectLeaderStays(u64),
+    /// Has the leader put an incompressible value of this length under the key with this number, and awaits its reply.
+    Store {
+        key: u64,
+        bytes: usize,
+    },
     /// Compacts at the current revision.
     Compact,
     /// Runs so many loop iterations with random requests. This and the following steps are for a standalone member.
@@ -223,6 +231,9 @@ impl SimulatedCluster {
             Step::ExpectLeaderStays(ms) => self.watch_slow_leader(ms * 1_000)?,
             Step::Failover(fault) => self.run_episode(fault)?,
             Step::Diverge(odd, via) => self.diverge([odd, via, via])?,
+            Step::Store { key, bytes } => {
+                self.execute(Op::put(self.plan.profile.key_at(key), noise(self.tokens, bytes)))?;
+            }
             Step::Compact => self.compact_all()?,
             Step::Burst(iterations) => self.run_load(iterations)?,
             Step::ExpireLeases => self.expire_leases()?,
@@ -275,6 +286,7 @@ impl SimulatedCluster {
             }
             Step::JumpClock(id, ms) => self.member(id).clock.jump(now_us, ms * 1_000),
             Step::StallDisk(id, ms) => self.member(id).disk.set_delay_us(ms * 1_000..ms * 1_000 + 1),
+            Step::StallCheckpoints(id, ms) => self.member(id).checkpoint_stalled_us = now_us + ms * 1_000,
             Step::SlowSyncs(ms) => self.set_sync_times(ms * 1_000),
             Step::BreakDisk(id) => self.break_disk(id, "write", "wal", 0),
             Step::FillDisk(id) => self.fill_disk(id, 0, u64::MAX),

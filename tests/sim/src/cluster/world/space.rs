@@ -1,4 +1,4 @@
-//! NOSPACE in a cluster: reports key index sizes to the alarm checker, and recovers from a full index like an operator.
+//! Gives the checkers of alarms and refusals their facts, and recovers from NOSPACE like an operator.
 
 use crate::cluster::alarms::{alarm_request, index_bytes_max};
 use crate::cluster::member::{LoopIterationOutput, Member};
@@ -6,7 +6,7 @@ use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::{LONG_TTL_S, request};
 use crate::model::Op;
 use raft::eraftpb::{Entry, MessageType};
-use ringd_log_core::mailbox::messages::Request;
+use ringd_log_core::mailbox::messages::{Reply, RequestDropReason};
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
@@ -17,7 +17,7 @@ const RECOVERY_ROUNDS: u32 = 6;
 pub(super) struct KeyIndexSizeSample {
     index_bytes: usize,
     applied: u64,
-    /// Whether a client's write that needs space is about to be admitted or refused.
+    /// Whether a client's write that needs space has had no reply.
     has_write: bool,
     /// Whether the member's own NOSPACE alarm is raised.
     has_alarm: bool,
@@ -28,11 +28,10 @@ pub(super) struct KeyIndexSizeSample {
 impl KeyIndexSizeSample {
     pub(super) fn of(member: &Member) -> KeyIndexSizeSample {
         let core = member.core.as_ref().expect("the member is up");
-        let needs_space = |request: &Request| matches!(request, Request::Propose { cost, .. } if cost.stored_bytes > 0);
         KeyIndexSizeSample {
             index_bytes: core.memory().index_charged,
             applied: core.state().applied_index(),
-            has_write: member.requests.iter().any(needs_space),
+            has_write: member.refusals.largest_write_bytes() > 0,
             has_alarm: core.state().alarms().is_raised_for(AlarmType::Nospace, member.id),
             knows_alarm: core.state().alarms().is_raised(AlarmType::Nospace),
         }
@@ -40,8 +39,8 @@ impl KeyIndexSizeSample {
 }
 
 impl SimulatedCluster {
-    /// Checks the alarm requests that a member proposed in a loop iteration. The entries that it applied must already
-    /// be recorded in the `AppliedLog`.
+    /// Checks the alarm requests and the refusals of a member in a loop iteration. The entries that it applied must
+    /// already be recorded in the `AppliedLog`.
     pub(super) fn check_alarms(
         &mut self,
         id: u64,
@@ -54,8 +53,14 @@ impl SimulatedCluster {
                 "the index of member {id} takes {index_bytes} bytes, more than all keys ever written"
             ));
         }
+        // Flow control may release a write before or after apply.
+        let index_bytes_after = self.core(id).memory().index_charged;
         if before.has_write {
-            self.alarms.on_write(id, index_bytes);
+            self.alarms.on_write(id, index_bytes.max(index_bytes_after));
+        }
+        let is_quota_full = self.follow_quota(id);
+        if before.has_write && is_quota_full {
+            self.alarms.on_full_quota(id);
         }
         if before.knows_alarm {
             self.alarms.on_alarm_active(id, index_bytes);
@@ -91,12 +96,60 @@ impl SimulatedCluster {
         if is_idle {
             self.alarms.on_idle(id);
         }
+        let is_index_full = self.alarms.is_full(index_bytes_max.max(index_bytes_after));
+        let is_full = is_quota_full || is_index_full || before.knows_alarm || self.ledger.model().is_full();
+        let checked = self.check_refusals(id, &output.replies, is_full);
+        checked.map_err(|reason| format!("member {id} {reason}"))
+    }
+
+    /// Compares the model with a member's quota. Returns whether that may have no room for an unanswered write.
+    fn follow_quota(&mut self, id: u64) -> bool {
+        let member = self.members.get_mut(&id).expect("the member exists");
+        let pages = member.core.as_ref().expect("the member is up").pages();
+        let Some(quota) = &mut member.quota else {
+            member.refusals.on_room();
+            return false;
+        };
+        quota.follow_checkpoints(pages, member.watchers.held_generation(), !member.reads.is_empty());
+        quota.follow_model(self.ledger.model());
+        if quota.has_had_room(pages) {
+            member.refusals.on_room();
+        }
+        quota.may_be_full(member.refusals.largest_write_bytes())
+    }
+
+    /// Judges the replies of a loop iteration. `is_full` is whether NOSPACE is raised or may be raised.
+    fn check_refusals(&mut self, id: u64, replies: &[Reply], is_full: bool) -> Result<(), String> {
+        let member = self.members.get_mut(&id).expect("the member exists");
+        let now = member.now(self.now_us);
+        let core = member.core.as_mut().expect("the member is up");
+        let voters = core.node().conf_state().voters.len();
+        let awaits_disk = member.awaits_disk();
+        let audit = &mut member.refusals;
+        audit.follow_disk(&mut member.disk, awaits_disk, now)?;
+        for reply in replies {
+            match reply {
+                Reply::Applied { token, outcome, .. } if outcome.result.is_ok() => audit.check_success(*token)?,
+                Reply::Dropped { token, reason } if *reason == RequestDropReason::NoSpace => {
+                    audit.check_no_space(*token, is_full, voters)?;
+                }
+                Reply::Dropped { token, reason } if *reason == RequestDropReason::TooManyRequests => {
+                    self.report.overload_refusals += 1;
+                    audit.check_too_many_requests(*token, member.boot.options.memory.pending_max)?;
+                }
+                _ => {}
+            }
+        }
+        for token in replies.iter().filter_map(Reply::token) {
+            audit.on_reply(token);
+        }
         Ok(())
     }
 
     /// Checks the NOSPACE alarms that a starting member proposes, using an upper bound for its key index size.
     pub(super) fn check_alarms_at_startup(&mut self, id: u64) -> Result<(), String> {
         self.alarms.on_write(id, index_bytes_max(self.ledger.model()));
+        self.follow_quota(id);
         self.check_alarm_proposals()
     }
 

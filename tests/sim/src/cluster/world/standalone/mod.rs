@@ -9,6 +9,7 @@ mod liveness;
 use super::clients::Client;
 use super::mix::Feature;
 use crate::cluster::member::ClusterConfig;
+use crate::cluster::refusals::QuotaAudit;
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::SHORT_LEASES;
 use crate::member::{page_file, page_options};
@@ -20,7 +21,6 @@ use ringd_log_core::mailbox::messages::Request;
 use ringd_memory::pool::Class;
 use ringd_state_machine::mvcc::view::View;
 use ringd_storage::pages::PageStore;
-use std::collections::BTreeSet;
 
 const ID: u64 = 1;
 const SECOND_US: u64 = 1_000_000;
@@ -38,8 +38,6 @@ pub(super) struct StandaloneSchedule {
     storage: PageStoreDriver,
     /// Whether defragmentations run beside the requests.
     defragments: bool,
-    /// The requests that were sent while the quota was exhausted.
-    pub above_quota: BTreeSet<u64>,
     /// For how many loop iterations a lease has been overdue.
     overdue_iterations: u32,
     /// For the injected bug `StaleRead`.
@@ -51,7 +49,6 @@ impl StandaloneSchedule {
         StandaloneSchedule {
             storage: PageStoreDriver::new(seed, plan.swarm.map(|swarm| swarm.budget.ceiling(Class::Caches))),
             defragments: !is_scripted && seed % 7 == 5,
-            above_quota: BTreeSet::new(),
             overdue_iterations: 0,
             earlier_view: None,
         }
@@ -62,8 +59,14 @@ impl SimulatedCluster {
     pub(super) fn configure_standalone(&mut self, features: &[Feature]) {
         let member = self.members.get_mut(&ID).expect("the member exists");
         let options = &mut member.boot.options;
+        let has_small_quota = features.contains(&Feature::SmallQuota);
         if self.is_scripted {
-            options.quota_bytes = features.contains(&Feature::SmallQuota).then_some(4 << 20);
+            options.quota_bytes = has_small_quota.then_some(4 << 20);
+        } else if has_small_quota {
+            options.quota_bytes = Some((1 << 20) + self.random.below(2 << 20));
+        }
+        if features.contains(&Feature::RetainedSegments) {
+            member.boot.replica.wal.max_wals = 3;
         }
         if features.contains(&Feature::Deltas) {
             options.value_deltas = ValueDeltas::Always;
@@ -77,6 +80,8 @@ impl SimulatedCluster {
                 .set_cache_bytes(swarm.budget.page_cache(swarm.serve_cores));
         }
         self.alarms.has_quota = options.quota_bytes.is_some();
+        let may_compress = self.standalone.storage.may_compress();
+        member.quota = options.quota_bytes.map(|bytes| QuotaAudit::new(bytes, may_compress));
         self.ledger.is_ordered = true;
     }
 
@@ -231,7 +236,7 @@ impl SimulatedCluster {
         let member = self.members.get_mut(&ID).expect("the member exists");
         let Some(core) = &member.core else { return Ok(()) };
         let model = self.ledger.model();
-        if self.check_random.below(60) == 0 {
+        if self.plan.has_readers && self.check_random.below(60) == 0 {
             member.reads.begin(core, model);
         }
         let mut view = published(core);
@@ -258,16 +263,8 @@ impl SimulatedCluster {
         self.check_random.below(times * (1 + growth)) == 0
     }
 
-    /// Checks the quota, and that the value replaced by a put (`prev_kv`) is readable in the response's view.
-    pub(super) fn check_standalone_response(
-        &self,
-        token: u64,
-        response: &ExpectedResponse,
-        view: &View,
-    ) -> Result<(), String> {
-        if response.is_ok && self.standalone.above_quota.contains(&token) {
-            return Err(format!("request {token} was accepted although the quota was exhausted"));
-        }
+    /// Checks that the value replaced by a put (`prev_kv`) is readable in the response's view.
+    pub(super) fn check_previous_value(&self, response: &ExpectedResponse, view: &View) -> Result<(), String> {
         if let Some(previous) = response.previous.filter(|at| view.compact_revision < at.main) {
             let stored = KeyVersionReader::new(&self.members[&ID].disk).record(view, previous)?;
             let expected = self.ledger.model().record(previous).map(|record| record.stored());
