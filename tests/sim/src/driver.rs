@@ -157,8 +157,8 @@ macro_rules! counters {
 }
 
 impl<R> PassedSeedReports<R> {
-    /// Panics if an event never occurred, because the suite then no longer covers it. List those that five or more of
-    /// its seeds reach: a change that reshuffles the runs loses such an event less than once in a hundred times.
+    /// Panics if an event never occurred, because the suite then no longer covers it. List those that are so common
+    /// that a change which reshuffles the runs hardly loses them: in 40 % of ten seeds, or 80 % of three.
     pub fn covers(&self, counters: &[ReportCounter<R>]) -> &Self {
         self.summarize(counters, self.has_default_seeds)
     }

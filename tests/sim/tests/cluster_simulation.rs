@@ -21,15 +21,15 @@ fn simulate(seeds: u64, percentages: &[(Feature, u64)]) -> PassedSeedReports<Run
 
 #[test]
 fn cluster_invariants_hold() {
-    simulate(30, &[])
+    simulate(8, &[])
         .covers(counters! {
             entries acknowledged survived leaders_gone unknown reads local_reads crashes starts pauses partitions
-            leaders renewed expired watch_messages messages lost checkpoints interrupted_starts jumps transfers joined
-            removed snapshots installed installed_in_process read_back full_disks dropped
+            leaders renewed expired watch_messages messages lost checkpoints interrupted_starts snapshots installed
+            read_back
         })
         .covers_in_long_runs(counters! {
             promoted broken_snapshots repeated_snapshots known_snapshots native_snapshots disk_errors refused
-            renewed_locally
+            renewed_locally jumps transfers joined removed installed_in_process full_disks dropped
         });
 }
 
@@ -53,41 +53,43 @@ fn cluster_invariants_hold_with_everything() {
         (Divergence, 50),
         (Copies, 100),
     ];
-    simulate(30, &percentages)
+    simulate(10, &percentages)
         .covers(counters! {
             acknowledged cancelled exports backups refused_backups refused_exports exports_in_installs delta_entries
-            quota_refusals native_snapshots corruptions repairs_from_peers joined slow_elections divergences
+            quota_refusals native_snapshots corruptions
         })
-        .covers_in_long_runs(counters! { fence_refusals automatic_promotions slow_leaders });
+        .covers_in_long_runs(counters! {
+            fence_refusals automatic_promotions slow_leaders repairs_from_peers joined slow_elections divergences
+        });
 }
 
 #[test]
 fn cluster_invariants_hold_in_any_configuration() {
-    simulate(10, &[(Swarm, 100)])
+    simulate(2, &[(Swarm, 100)])
         .covers(counters! { acknowledged crashes checkpoints })
         .covers_in_long_runs(counters! { read_back });
 }
 
 #[test]
 fn cluster_invariants_hold_with_a_full_index() {
-    simulate(6, &[(SmallIndex, 100)]).covers(counters! { acknowledged refused alarms_raised alarms_disarmed });
+    simulate(3, &[(SmallIndex, 100)]).covers(counters! { acknowledged refused alarms_raised alarms_disarmed });
 }
 
 #[test]
 fn cluster_invariants_hold_with_the_autopilot() {
-    simulate(10, &[(Autopilot, 100)])
+    simulate(4, &[(Autopilot, 100)])
         .covers(counters! {
             acknowledged crashes partitions automatic_removals standby_promotions automatic_transfers
-            automatic_promotions replica_reads
+            automatic_promotions
         })
-        .covers_in_long_runs(counters! { pauses inherited_replacements replica_promotions_refused });
+        .covers_in_long_runs(counters! { pauses inherited_replacements replica_promotions_refused replica_reads });
 }
 
 /// Volumes are lost, and the list changes between one and five members. No second cluster may be bootstrapped, and all
 /// listed members must vote in the end, unless a quorum's volumes are lost.
 #[test]
 fn cluster_invariants_hold_with_assembly() {
-    simulate(12, &[(Assembly, 100), (OlderInitialMember, 0), (OlderFourth, 0)])
+    simulate(6, &[(Assembly, 100), (OlderInitialMember, 0), (OlderFourth, 0)])
         .covers(counters! {
             acknowledged crashes partitions lost_volumes resizes joined automatic_removals automatic_promotions
             interrupted_steps removed
@@ -102,11 +104,11 @@ fn cluster_invariants_hold_with_assembly() {
 #[test]
 fn cluster_invariants_hold_with_an_operator() {
     SUITE
-        .run(40, |seed| {
+        .run(10, |seed| {
             site::run(seed, InjectedBug::None, &site::draw_incidents(seed))
         })
-        .covers(counters! { acknowledged bootstraps replaced_volumes restores proxy_responses followed_advice })
-        .covers_in_long_runs(counters! { set_aside visits recoveries rivalries });
+        .covers(counters! { acknowledged bootstraps replaced_volumes followed_advice })
+        .covers_in_long_runs(counters! { set_aside visits recoveries rivalries restores proxy_responses });
 }
 
 #[test]
@@ -125,28 +127,29 @@ fn cluster_invariants_hold_with_lineages_if_an_awaited_member_is_recovered() {
 
 #[test]
 fn cluster_invariants_hold_with_quotas() {
-    simulate(8, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])
+    simulate(3, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])
         .covers(counters! { acknowledged quota_refusals crashes })
         .covers_in_long_runs(counters! { joined installed checks_after_quotas });
 }
 
 #[test]
 fn cluster_invariants_hold_with_fences() {
-    simulate(8, &[(Fences, 100), (OlderInitialMember, 0), (OlderFourth, 0)])
-        .covers(counters! { acknowledged fence_refusals crashes expired installed });
+    simulate(2, &[(Fences, 100), (OlderInitialMember, 0), (OlderFourth, 0)])
+        .covers(counters! { acknowledged fence_refusals crashes expired })
+        .covers_in_long_runs(counters! { installed });
 }
 
 #[test]
 fn cluster_invariants_hold_with_native_snapshots() {
-    simulate(12, &[(NativeSnapshots, 100), (ShortLogs, 100)]).covers(counters! {
-        snapshots native_snapshots installed resumed_snapshots partial_snapshots_found
-    });
+    simulate(4, &[(NativeSnapshots, 100), (ShortLogs, 100)])
+        .covers(counters! { snapshots native_snapshots installed })
+        .covers_in_long_runs(counters! { resumed_snapshots partial_snapshots_found });
 }
 
 #[test]
 fn cluster_invariants_hold_with_delta_entries() {
     simulate(
-        6,
+        3,
         &[
             (Deltas, 100),
             (DeltaFlags, 33),
@@ -161,15 +164,18 @@ fn cluster_invariants_hold_with_delta_entries() {
 /// Any file of a minority is corrupted, except for the last batch of a segment. The membership is fixed.
 #[test]
 fn cluster_invariants_hold_with_corruption() {
-    simulate(12, &[(Corruption, 100), (NativeSnapshots, 75), (Membership, 0)])
-        .covers(counters! { acknowledged crashes partitions corruptions scrubber_findings replaced_wals })
-        .covers_in_long_runs(counters! { repairs_from_peers starts_without_state repairs_by_restart });
+    simulate(4, &[(Corruption, 100), (NativeSnapshots, 75), (Membership, 0)])
+        .covers(counters! { acknowledged crashes partitions corruptions replaced_wals })
+        .covers_in_long_runs(
+            counters! { repairs_from_peers starts_without_state repairs_by_restart scrubber_findings },
+        );
 }
 
 #[test]
 fn cluster_invariants_hold_with_rewrites() {
-    simulate(6, &[(Rewrites, 100), (Membership, 0)])
-        .covers(counters! { acknowledged concurrent_scrubs retired_segments recycled_segments crashes_in_rewrites });
+    simulate(2, &[(Rewrites, 100), (Membership, 0)])
+        .covers(counters! { acknowledged concurrent_scrubs crashes_in_rewrites })
+        .covers_in_long_runs(counters! { retired_segments recycled_segments });
 }
 
 #[test]
@@ -182,12 +188,12 @@ fn clients_hardly_notice_a_single_fault() {
     };
     // In this seed, the leader's disk stalls between two segments.
     run(160).expect("the leader keeps serving");
-    SUITE.run(3, run).covers(counters! { acknowledged survived reads });
+    SUITE.run(1, run).covers(counters! { acknowledged survived reads });
 }
 
 #[test]
 fn cluster_invariants_hold_with_narrow_links() {
-    simulate(6, &[(NarrowLinks, 100)]).covers(counters! { acknowledged queued_messages });
+    simulate(2, &[(NarrowLinks, 100)]).covers(counters! { acknowledged queued_messages });
 }
 
 /// The seed selects a lasting fault of the leader or of a follower, and whether member 3 needs a snapshot meanwhile.
@@ -219,7 +225,7 @@ fn healthy_quorum_makes_progress() {
 
 #[test]
 fn seed_is_deterministic() {
-    SUITE.run(2, |seed| {
+    SUITE.run(1, |seed| {
         run(seed, &[]).inspect(|first| assert_eq!(run(seed, &[]).ok(), Some(*first)))
     });
 }

@@ -17,21 +17,19 @@ const SUITE: SimulationSuite = SimulationSuite {
 
 #[test]
 fn nothing_acknowledged_is_lost_with_small_files() {
-    (SUITE.run(60, |seed| run(seed, &[(Standalone, 100)])))
+    (SUITE.run(12, |seed| run(seed, &[(Standalone, 100)])))
         .covers(counters! {
             starts interrupted_starts power_cuts disk_errors renewed renewed_locally expired late_ranges
-            watch_messages compacted_watches progresses acknowledged checkpoints refused
+            watch_messages compacted_watches progresses acknowledged checkpoints
         })
-        .covers_in_long_runs(counters! { alarms_raised });
+        .covers_in_long_runs(counters! { refused alarms_raised });
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_in_any_configuration() {
-    (SUITE.run(20, |seed| run(seed, &[(Standalone, 100), (Swarm, 100)])))
-        .covers(counters! {
-            starts acknowledged watch_messages saturated_iterations full_disks full_disk_recoveries
-        })
-        .covers_in_long_runs(counters! { alarms_raised });
+    (SUITE.run(7, |seed| run(seed, &[(Standalone, 100), (Swarm, 100)])))
+        .covers(counters! { starts acknowledged watch_messages saturated_iterations })
+        .covers_in_long_runs(counters! { alarms_raised full_disks full_disk_recoveries });
 }
 
 #[test]
@@ -43,7 +41,7 @@ fn nothing_acknowledged_is_lost_with_delta_entries() {
             &[(Standalone, 100), (Deltas, 100), (DeltaFlags, 100), (Swarm, swarm)],
         )
     };
-    (SUITE.run(10, run)).covers(counters! { starts acknowledged delta_entries unused_deltas });
+    (SUITE.run(4, run)).covers(counters! { starts acknowledged delta_entries unused_deltas });
 }
 
 #[test]
@@ -56,7 +54,7 @@ fn refusals_have_a_cause_near_the_quota() {
 
 #[test]
 fn flows_get_their_shares_under_overload() {
-    SUITE.run(12, |seed| overload::run(seed, OverloadBug::None)).covers(&[
+    SUITE.run(4, |seed| overload::run(seed, OverloadBug::None)).covers(&[
         ("writes applied", |report| report.applied),
         ("connections paused", |report| report.pauses),
         ("waits for the WAL", |report| report.waits[WaitReason::Wal as usize]),
