@@ -11,7 +11,8 @@ use ringd_sim::driver::SimulationSuite;
 use ringd_sim::load::SHORT_LEASES;
 use ringd_sim::model::Op;
 
-const SUITE: SimulationSuite = SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted" };
+const SUITE: SimulationSuite =
+    SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted", script_seeds: 1 };
 
 fn assert_passes(features: &[Feature], steps: &[Step]) {
     SUITE.assert_passes(|seed| run_script(seed, Bug::None, features, steps));

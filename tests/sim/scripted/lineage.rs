@@ -7,7 +7,8 @@ use ringd_sim::cluster::site::Incident::{self, *};
 use ringd_sim::cluster::site::run;
 use ringd_sim::driver::SimulationSuite;
 
-const SUITE: SimulationSuite = SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted" };
+const SUITE: SimulationSuite =
+    SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted", script_seeds: 1 };
 
 /// kubeadm's cluster, whose first member lists only itself.
 const GROWN: [Incident; 7] = [Do(Install(1)), Settle, Do(Add(2)), Settle, Do(Add(3)), Settle, ExpectReady];

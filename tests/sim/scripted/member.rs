@@ -10,7 +10,8 @@ use ringd_sim::load::{SHORT_LEASES, SHORT_TTL_S};
 use ringd_sim::model::Op;
 use ringd_sim::overload::{self, OverloadBug};
 
-const SUITE: SimulationSuite = SimulationSuite { env_prefix: "RINGD_SIM", target: "-p ringd-sim-scripted" };
+const SUITE: SimulationSuite =
+    SimulationSuite { env_prefix: "RINGD_SIM", target: "-p ringd-sim-scripted", script_seeds: 2 };
 
 fn assert_passes(feature: Feature, steps: &[Step]) {
     SUITE.assert_passes(|seed| run_script(seed, None, &[Standalone, feature], steps));

@@ -6,7 +6,8 @@ use ringd_sim::cluster::site::Incident::{self, *};
 use ringd_sim::cluster::site::{Act, UnknownPeer, run};
 use ringd_sim::driver::SimulationSuite;
 
-const SUITE: SimulationSuite = SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted" };
+const SUITE: SimulationSuite =
+    SimulationSuite { env_prefix: "RINGD_CLUSTER", target: "-p ringd-sim-scripted", script_seeds: 1 };
 
 fn assert_passes(incidents: &[Incident]) {
     SUITE.assert_passes(|seed| run(seed, InjectedBug::None, incidents));

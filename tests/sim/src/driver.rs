@@ -13,8 +13,6 @@ use std::{env, thread};
 
 /// Fewer random seeds than this may miss a rare event by chance.
 const COVERING_SEEDS: usize = 500;
-/// A script must have the same outcome with any seed, so few are enough.
-const SCRIPT_SEEDS: u64 = 2;
 
 /// The random stream of one concern in the run with this seed. What one concern draws does not shift the others.
 pub(crate) fn stream(seed: u64, concern: &str) -> SeededRng {
@@ -28,6 +26,9 @@ pub struct SimulationSuite {
     pub env_prefix: &'static str,
     /// The options of `cargo test` that select the program, for the reproduction command.
     pub target: &'static str,
+    /// The default number of seeds for a script. It must have the same outcome with any seed, so one is enough, except
+    /// for a standalone member, whose odd and even seeds use different page formats.
+    pub script_seeds: u64,
 }
 
 /// The reports of the seeds that passed.
@@ -119,7 +120,7 @@ impl SimulationSuite {
 
     /// Runs a script, which must pass with every seed.
     pub fn assert_passes<R: Send>(&self, run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync) {
-        self.run(SCRIPT_SEEDS, run);
+        self.run(self.script_seeds, run);
     }
 
     /// Runs a canary. With every seed, its script must pass without a bug (the default value of `B`), and fail with

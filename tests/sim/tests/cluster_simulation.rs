@@ -12,6 +12,7 @@ use ringd_sim::driver::{PassedSeedReports, SimulationSuite};
 const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     target: "-p ringd-sim --test cluster_simulation",
+    script_seeds: 1,
 };
 
 /// Runs seeds with random faults, of which the given percentage has each feature.

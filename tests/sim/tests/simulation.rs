@@ -13,6 +13,7 @@ use ringd_sim::overload::{self, OverloadBug};
 const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_SIM",
     target: "-p ringd-sim --test simulation",
+    script_seeds: 2,
 };
 
 #[test]
