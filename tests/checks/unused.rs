@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 /// Functions that are known to have no caller outside tests. The simulator counts as a caller.
 const TEST_ONLY: &[&str] = &[
-    "faulty::clear_events",
     "faulty::durable_contents",
     "memory::volume_mut",
     "transport::driver::active_peers",
