@@ -211,7 +211,12 @@ impl Storage {
         let durable = appends_before_checkpoint(&cx.replica, applied_index);
         let replica = &mut cx.replica;
         let state = &mut cx.state;
-        match self.checkpoints.step(disk, durable, now, facts, background)? {
+        let event = self.checkpoints.step(disk, durable, now, facts, background)?;
+        if self.checkpoints.store().is_committing() {
+            // The commit would take a replaced view that nobody holds any more for a slow reader.
+            state.collect();
+        }
+        match event {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {
