@@ -56,10 +56,6 @@ impl InProgressRangeReads {
         self.publish();
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.reads.is_empty()
-    }
-
     /// Queues a transaction's range reads for later evaluation. `hold` protects their revision from compaction.
     pub fn queue_ranges(
         &mut self,

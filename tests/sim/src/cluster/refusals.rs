@@ -136,19 +136,16 @@ impl QuotaAudit {
     }
 
     /// Notes a new checkpoint and what readers pin. `watched` is the generation that the watches hold.
-    pub fn follow_checkpoints(&mut self, pages: &PageStore, watched: Option<u64>, has_slow_reads: bool) {
+    pub fn follow_checkpoints(&mut self, pages: &PageStore, watched: Option<u64>) {
         let generation = pages.root().generation();
-        let is_new = self.checkpoint_sizes.insert(generation, pages.size()).is_none();
-        if is_new {
+        if self.checkpoint_sizes.insert(generation, pages.size()).is_none() {
             self.peaks.push(0);
         }
-        // The second newest checkpoint keeps its pages without a reader. A slow read counts as holding the checkpoint
-        // that is replaced while it runs.
-        let watched = watched.filter(|watched| watched + 1 < generation);
-        let read = generation.checked_sub(1).filter(|_| is_new && has_slow_reads);
-        let held = watched.iter().chain(&read);
-        let sizes = held.filter_map(|generation| self.checkpoint_sizes.get(generation));
-        self.pinned_bytes = sizes.copied().fold(self.pinned_bytes, u64::max);
+        // The second newest checkpoint keeps its pages without a reader.
+        let pinned = watched.filter(|watched| watched + 1 < generation);
+        if let Some(size) = pinned.and_then(|pinned| self.checkpoint_sizes.get(&pinned)) {
+            self.pinned_bytes = self.pinned_bytes.max(*size);
+        }
     }
 
     /// Adds the records that the model has got in a loop iteration, and then removes those that it has compacted.

@@ -110,7 +110,7 @@ impl SimulatedCluster {
             member.refusals.on_room();
             return false;
         };
-        quota.follow_checkpoints(pages, member.watchers.held_generation(), !member.reads.is_empty());
+        quota.follow_checkpoints(pages, member.watchers.held_generation());
         quota.follow_model(self.ledger.model());
         if quota.has_had_room(pages) {
             member.refusals.on_room();
