@@ -57,6 +57,7 @@ impl LogCore {
         let state = &self.cx.state;
         !wal.is_idle()
             || wal.in_flight() > 0
+            || wal.deadline().is_some()
             || state.applied_index() < self.cx.replica.node_ref().commit_index()
             || state.compaction_target().is_some()
             || self.storage.checkpoints().has_work(state)
