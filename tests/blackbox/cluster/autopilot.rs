@@ -20,7 +20,13 @@ use support::{
     wait,
 };
 
-const COMMON: [&str; 4] = [LOOSE, "--log-level=info", "--bcrypt-cost=4", "--max-learners=3"];
+const COMMON: [&str; 5] = [
+    LOOSE,
+    QUICK_ELECTIONS,
+    "--log-level=info",
+    "--bcrypt-cost=4",
+    "--max-learners=3",
+];
 const RINGD: [&str; 3] = ["--cores=1", "--memory-budget=128MiB", "--member-stable-time=1s"];
 
 /// The command-line flags of a member in the tests of automatic membership changes.
@@ -31,7 +37,7 @@ pub fn arguments<'a>(program: Program, flags: &[&'a str]) -> Vec<&'a str> {
 
 /// Starts a cluster whose members get additional flags by their index.
 pub fn start(programs: &[Program], flags: impl Fn(usize) -> Vec<&'static str>) -> Cluster {
-    let mut cluster = Cluster::unstarted(programs, &[QUICK_ELECTIONS]);
+    let mut cluster = Cluster::unstarted(programs, &[]);
     for (at, member) in cluster.members.iter_mut().enumerate() {
         member.set_arguments(&arguments(programs[at], &flags(at)));
     }

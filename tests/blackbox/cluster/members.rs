@@ -6,7 +6,7 @@ use ringd_proto::etcdserverpb as pb;
 
 use support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, QUICK_ELECTIONS},
     etcd::{self, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE, get},
     grpc::{Channel, Status, Stream},
     server::Program,
@@ -138,7 +138,8 @@ fn writes_watches_and_leases_work_through_every_member() {
 /// A lease renewed through a follower outlives its TTL, and expires once the renewals stop.
 #[test]
 fn keep_alives_at_a_follower_renew_a_lease() {
-    let cluster = Cluster::of_three(Program::subject());
+    // The shortest TTL follows from the election timeout.
+    let cluster = Cluster::start_with(&[Program::subject(); 3], &[QUICK_ELECTIONS]);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channels = cluster.channels().await;

@@ -76,11 +76,12 @@ fn assert_calls_without_a_quorum(member: &mut Server, states: MemberStates) {
 }
 
 fn backup_error(member: &Server) -> (i32, String) {
-    member.with_channel(async |channel| {
-        let reply = channel
-            .unary(etcd::SNAPSHOT, Default::default(), &[("ringd-allow-stale", "true")])
-            .await;
-        (reply.status.code, reply.status.message)
+    // A member that is out of service sends its clients away, and then does not take a call that is on its way.
+    wait::until("the member takes the call", || {
+        let headers = [("ringd-allow-stale", "true")];
+        let reply =
+            member.with_channel(async |channel| channel.unary(etcd::SNAPSHOT, Default::default(), &headers).await);
+        (reply.status.code != support::grpc::Status::TRANSPORT).then_some((reply.status.code, reply.status.message))
     })
 }
 

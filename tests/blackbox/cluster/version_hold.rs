@@ -4,13 +4,24 @@ use std::{process::Command, thread, time::Duration};
 
 use ringd_api::limits::VERSION_MONITOR_INTERVAL;
 
-use crate::log_lines::wait_for_lines;
 use crate::versions::{expect, expect_keys, write};
-use support::{block_on, cli::ringctl_path, cluster::Cluster, http, server::Program};
+use serde_json::Value;
+use support::server::{Program, Server};
+use support::{block_on, cli::ringctl_path, cluster::Cluster, http, wait};
 
 const HOLDING: &str = "so that etcd can replace this member";
 const STOPPED_HOLDING: &str = "no longer keeping the cluster version";
 const CANCEL: [&str; 2] = ["downgrade", "cancel"];
+
+/// Waits until the messages of `count` lines of the log name this cause, and returns those lines.
+fn wait_for_cause(server: &Server, cause: &str, count: usize) -> Vec<Value> {
+    wait::until(cause, || {
+        let log = server.log();
+        let lines = log.lines().filter(|line| line.contains(cause));
+        let lines = Vec::from_iter(lines.filter_map(|line| serde_json::from_str(line).ok()));
+        (lines.len() >= count).then_some(lines)
+    })
+}
 
 /// Restarts a member on its directory with another program.
 fn switch(cluster: &mut Cluster, member: usize, program: Program) {
@@ -45,7 +56,7 @@ fn one_imported_member_holds_the_version_under_an_etcd_leader() {
     first.set_initial_cluster("one", format!("one={}", first.peer_url()), false);
     switch(&mut cluster, 0, Program::Ringd);
     assert_eq!(
-        wait_for_lines(&cluster.members[0], HOLDING, 1)[0]["held-version"],
+        wait_for_cause(&cluster.members[0], HOLDING, 1)[0]["held-version"],
         "3.6"
     );
     let reported = |address: String| http::request(&address, "GET", "/version").body;
@@ -64,7 +75,7 @@ fn one_imported_member_holds_the_version_under_an_etcd_leader() {
     cluster.members[2].restart();
     succeed(&cluster, &CANCEL);
     expect(&cluster, "3.7.0");
-    wait_for_lines(&cluster.members[0], STOPPED_HOLDING, 1);
+    wait_for_cause(&cluster.members[0], STOPPED_HOLDING, 1);
 
     // Once released, the cluster version is not held at 3.6 again by a downgrade, even after a restart.
     succeed(&cluster, &["downgrade", "enable", "3.6"]);
@@ -80,9 +91,9 @@ fn hold_survives_a_restart_and_a_canceled_downgrade() {
     expect(&cluster, "3.6.0");
     write(&cluster, 0, "key/0");
     switch(&mut cluster, 0, Program::Ringd);
-    wait_for_lines(&cluster.members[0], HOLDING, 1);
+    wait_for_cause(&cluster.members[0], HOLDING, 1);
     switch(&mut cluster, 0, Program::Ringd);
-    wait_for_lines(&cluster.members[0], HOLDING, 2);
+    wait_for_cause(&cluster.members[0], HOLDING, 2);
     succeed(&cluster, &["downgrade", "validate", "3.6"]);
     succeed(&cluster, &["downgrade", "enable", "3.6"]);
     expect(&cluster, "3.6.0");

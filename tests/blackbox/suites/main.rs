@@ -64,6 +64,7 @@ fn benchmarks_complete_in_their_smallest_form() {
 }
 
 #[test]
+#[ignore = "soak"]
 fn every_shape_of_the_sweep_gets_the_right_responses() {
     let output = support::TestDirectory::create().expect("a directory");
     let programs = r#"--only ringd --debug --ringd "$RINGD_BINARY" --loader "$LOADER""#;

@@ -42,6 +42,8 @@ fn nothing_acknowledged_is_lost_with_delta_entries() {
             &[(Standalone, 100), (Deltas, 100), (DeltaFlags, 100), (Swarm, swarm)],
         )
     };
+    // In this seed, two checkpoints follow each other without a publication.
+    run(31).expect("no replaced view counts as a slow reader");
     (SUITE.run(4, run)).covers(counters! { starts acknowledged delta_entries unused_deltas });
 }
 

@@ -38,7 +38,7 @@ fn three_restores_with_the_default_flags_are_three_clusters() {
         assert!(output.status.success(), "{output:?}");
     }
     cluster.spawn_all();
-    cluster.wait();
+    cluster.wait_without_features();
     let all = Ringctl::at_all(&cluster);
     all.finds(&[SPLIT, "with the same ID 8e9e05c52164694d"]);
     all.prints("status", 1, &["Quorum SPLIT", "it is another server than"]);

@@ -158,9 +158,14 @@ fn flags_that_the_page_advises_take_effect() {
     let ui = start(server, &format!("--metrics-urls={url} --skip=role"));
     await_findings(&ui, &["checks passed", "2 skipped"], &["--metrics-urls"]);
 
+    // The flag counts only for a member that has none on its command line, unlike a prepared one.
+    let members = vec![Server::prepare(Program::Reference, &[])];
+    let mut alone = Cluster { members };
+    alone.bootstrap();
+    alone.wait();
+    let etcd = &alone.members[0];
+    put(etcd, "/key", "");
     // No disk syncs within a tenth of a microsecond.
-    let etcd = sole_member(Program::Reference, &[]);
-    put(&etcd, "/key", "");
-    let ui = start(&etcd, "--election-timeout=1us");
+    let ui = start(etcd, "--election-timeout=1us");
     await_findings(&ui, &["docs/runbooks/slow-disk.md"], &[]);
 }

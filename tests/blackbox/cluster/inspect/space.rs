@@ -3,8 +3,9 @@
 use super::browser::Browser;
 use super::*;
 use crate::backup::harness::{BackupFixture, put};
+use ringd_proto::etcdserverpb::AlarmType;
 use serde_json::json;
-use support::{incompressible, wait};
+use support::{etcd, incompressible, wait};
 
 /// The namespace with the fewest keys is the largest. Each pod's key has 25 bytes.
 fn fill(server: &Server) -> i64 {
@@ -86,7 +87,7 @@ fn rows_add_up_to_the_total_although_not_all_prefixes_are_listed() {
 fn space_is_measured_again_after_a_reload_and_after_an_alarm() {
     let Some(mut browser) = Browser::start() else { return };
     for program in [Program::Ringd, Program::Reference] {
-        let server = sole_member(program, &["--quota-backend-bytes=4000000"]);
+        let server = sole_member(program, &[]);
         put(&server, "/first/key", "");
         let ui = Ui::start(command(&server, "ui"));
         browser.open(&ui.url);
@@ -96,14 +97,9 @@ fn space_is_measured_again_after_a_reload_and_after_an_alarm() {
         browser.open(&ui.url);
         browser.await_space("/second/");
 
-        let mut written = 0;
-        wait::until("the database is full", || {
-            written += 1;
-            let request = PutRequest::new(format!("/flood/{written}"), incompressible(written, 500_000));
-            let client = ringd_client::Client::builder([server.address()]);
-            let _ = support::block_on(async { client.connect_lazy()?.call(request).await });
-            printed(&server, "alarm list").contains("NOSPACE")
-        });
+        server.put("/flood/key", incompressible(0, 500_000));
+        // In the name of another member, because ringd disarms its own alarm while it has space.
+        server.call::<()>(etcd::ALARM, &etcd::raise_alarm(7, AlarmType::Nospace));
         browser.expect("main", &["NOSPACE"]);
         browser.await_space("/flood/");
     }
