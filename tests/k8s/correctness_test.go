@@ -99,6 +99,12 @@ type randomLoad struct {
 }
 
 func startRandomLoad(t *testing.T, members cluster.Cluster) *randomLoad {
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("RINGD_SEED"), "1"), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("RINGD_SEED=%d", seed)
+	seeds := rand.New(rand.NewPCG(seed, 0))
 	var group sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
 	load := &randomLoad{stop: func() {
@@ -109,14 +115,17 @@ func startRandomLoad(t *testing.T, members cluster.Cluster) *randomLoad {
 		for _, resource := range resources {
 			f := newFixture(t, setup{cached: cached, resourcePrefix: "/" + resource, endpoints: members.Addresses()})
 			t.Cleanup(load.stop)
+			// Each goroutine needs a generator of its own.
+			calls := rand.New(rand.NewPCG(seed, seeds.Uint64()))
+			watches := rand.New(rand.NewPCG(seed, seeds.Uint64()))
 			group.Go(func() {
-				for ; ctx.Err() == nil; time.Sleep(rand.N(20 * time.Millisecond)) {
-					load.call(ctx, f, randomRequest(resource))
+				for ; ctx.Err() == nil; time.Sleep(time.Duration(calls.Int64N(int64(20 * time.Millisecond)))) {
+					load.call(ctx, f, randomRequest(calls, resource))
 				}
 			})
 			group.Go(func() {
 				for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-					load.watch(ctx, f)
+					load.watch(ctx, f, time.Second+time.Duration(watches.Int64N(int64(5*time.Second))))
 				}
 			})
 		}
@@ -130,14 +139,14 @@ func (l *randomLoad) waitForWrites(t *testing.T) {
 }
 
 // randomRequest picks among few pods, so that writes conflict.
-func randomRequest(resource string) correctness.Request {
+func randomRequest(random *rand.Rand, resource string) correctness.Request {
 	// Each write has a value of its own, so none is a no-op.
-	value := strconv.FormatUint(rand.Uint64(), 36)
+	value := strconv.FormatUint(random.Uint64(), 36)
 	pod := &example.Pod{ObjectMeta: metav1.ObjectMeta{
-		Namespace: resource, Name: fmt.Sprint("pod", rand.IntN(3)), Labels: map[string]string{"value": value},
+		Namespace: resource, Name: fmt.Sprint("pod", random.IntN(3)), Labels: map[string]string{"value": value},
 	}}
 	request := correctness.Request{Key: "/" + resource + "/" + resource + "/" + pod.Name}
-	switch rand.IntN(10) {
+	switch random.IntN(10) {
 	case 0, 1:
 		request.Op, request.Create.Object = correctness.OpCreate, pod
 	case 2:
@@ -191,8 +200,8 @@ func (l *randomLoad) call(ctx context.Context, f *fixture, request correctness.R
 }
 
 // watch records one watch as an informer makes it: the current objects, a bookmark, then changes.
-func (l *randomLoad) watch(ctx context.Context, f *fixture) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second+rand.N(5*time.Second))
+func (l *randomLoad) watch(ctx context.Context, f *fixture, length time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
 	request := correctness.WatchRequest{Key: f.resourcePrefix + "/", Options: storage.ListOptions{
 		Predicate: storage.Everything, Recursive: true, SendInitialEvents: new(true),
