@@ -50,7 +50,6 @@
 //!
 //! * `phase` defines the phases, and `interface` the facts and the events that the scheduler exchanges with its owner.
 //! * `schedule` decides when a checkpoint is due, and `spread` paces those that delete a compaction's records.
-//! * `control` lets a test hold checkpoints, and wait for them.
 //! * `idle` runs the empty checkpoints that finish freeing space after the last write.
 //! * `run` takes a checkpoint from its cut to its commit, `retry` handles an abort, and `release` follows a commit.
 //! * `cut` decides which records are written and deleted. `conf_state` encodes the membership for the meta page.
@@ -59,6 +58,7 @@
 //! * `readers` decides how much space slow readers may take.
 //! * `backpressure` bounds the changes in memory, `bounds` has the limits, and `usage` the sizes on disk.
 //! * `defragment` serves the requests for a defragmentation, and `erasure` decides when one runs unasked.
+//! * `control` lets a test hold checkpoints, and wait for them.
 //!
 //! Other layers have the rest. `pages::store::checkpoint` builds and writes the pages, since it owns the file's format.
 //! `state::changes` collects the changes during apply. `server::log_thread::checkpoints` runs the jobs, since this

@@ -5,7 +5,7 @@ use super::*;
 use crate::backup::harness::{BackupFixture, put};
 use ringd_proto::etcdserverpb::AlarmType;
 use serde_json::json;
-use support::{etcd, incompressible, wait};
+use support::{etcd, incompressible};
 
 /// The namespace with the fewest keys is the largest. Each pod's key has 25 bytes.
 fn fill(server: &Server) -> i64 {
