@@ -34,8 +34,6 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 ETCDCTL = TARGET / "reference/etcdctl"
 DATA = "var/lib/ringd"
 DOCUMENTS = "usr/share/doc/ringd"
-# Without the last option, skopeo would compress each layer again.
-SKOPEO_COPY = ("skopeo", "copy", "--insecure-policy", "--dest-oci-accept-uncompressed-layers")
 SECONDS_TO_START = 30
 PLATFORM = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
 
@@ -255,7 +253,7 @@ class Packages(unittest.TestCase):
         # It can be read in both forms that it has.
         version = image.name.split("-")[1]
         run("skopeo", "inspect", f"oci-archive:{image}:{version}")
-        run(*SKOPEO_COPY, f"docker-archive:{image}", f"oci:{layout}:ringd")
+        run("skopeo", "copy", "--insecure-policy", f"docker-archive:{image}", f"oci:{layout}:ringd")
         run("umoci", "unpack", "--image", f"{layout}:ringd", bundle)
         file = bundle / "config.json"
         config = json.loads(file.read_text())
@@ -353,7 +351,7 @@ class Packages(unittest.TestCase):
             self.assertNotIn("Entrypoint", config)
             self.assertNotIn("ETCD_", " ".join(config["Env"]))
         layout, bundle = (self.directory / f"{self._testMethodName}-{name}" for name in ("layout", "bundle"))
-        run(*SKOPEO_COPY, f"docker-archive:{image}", f"oci:{layout}:etcd")
+        run("skopeo", "copy", "--insecure-policy", f"docker-archive:{image}", f"oci:{layout}:etcd")
         run("umoci", "unpack", "--image", f"{layout}:etcd", bundle)
         return bundle
 
