@@ -67,6 +67,8 @@ pub(crate) struct Examination<'a> {
     pub is_root_open: Fact<bool>,
     /// The part of the keys and values that is only history, if that was measured.
     pub history_share: Option<f64>,
+    /// The keys with the most history, if that is being compacted early.
+    pub most_rewritten: Vec<String>,
     pub hashes: Hashes,
     /// The certificates of `--cert`, and those of the given endpoints if no member was found, each with its place.
     pub certificates: Vec<(String, Certificate)>,
@@ -114,6 +116,7 @@ impl<'a> Examination<'a> {
             Ok(true) => try_empty_password(access, cluster_probe, plan.deadline()).await,
             _ => Ok(false),
         };
+        let most_rewritten = find_most_rewritten(cluster_probe, plan).await.unwrap_or_default();
         let history_share = measure_history(access, cluster_probe, plan).await;
         // Hashing loads the members, so it follows the measurements.
         let hashes = match plan.hash_timeout {
@@ -147,6 +150,7 @@ impl<'a> Examination<'a> {
             has_authentication,
             is_root_open,
             history_share,
+            most_rewritten,
             hashes,
             certificates,
             authorities,
@@ -222,6 +226,33 @@ async fn try_empty_password(access: &Access, cluster_probe: &ClusterProbe, deadl
         }
     };
     by(deadline, login).await
+}
+
+/// The keys to which the most bytes were written, if there have been early compactions.
+async fn find_most_rewritten(cluster_probe: &ClusterProbe, plan: Plan) -> Option<Vec<String>> {
+    let best = cluster_probe.best()?;
+    best.recent_early_compactions()?;
+    let request = UsageRequest {
+        key_limit: 50,
+        ..UsageRequest::default()
+    };
+    let call = best.contact.client.unary::<_, UsageResponse>(USAGE, &request);
+    let usage = by(plan.deadline(), call).await.ok()?;
+    let mut keys = [usage.most_rewritten, usage.largest].concat();
+    keys.retain(|usage| usage.version > 1);
+    keys.sort_by_key(|usage| {
+        (
+            std::cmp::Reverse(usage.size.saturating_mul(usage.version as u64)),
+            usage.key.clone(),
+        )
+    });
+    keys.dedup();
+    Some(
+        keys.iter()
+            .take(3)
+            .map(|usage| ringd_keys::printable(&usage.key))
+            .collect(),
+    )
 }
 
 /// A member reads its whole index or its values for this, so it is asked only if the history could be a finding.

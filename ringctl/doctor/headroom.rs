@@ -33,7 +33,7 @@ impl Usage {
     /// The limit of a member that is nearest. Memory for requests is left out, since it is used only for moments.
     pub(super) fn nearest(probe: &Probe) -> Option<Usage> {
         let quota = probe.quota();
-        let mut all = Vec::from_iter(quota.map(|quota| Usage::new("quota", "bytes", probe.size(), quota)));
+        let mut all = Vec::from_iter(quota.map(|quota| Usage::new("quota", "bytes", probe.quota_used(), quota)));
         if let Ok(metrics) = probe.metrics() {
             all.extend(Usage::of_disks(metrics));
             all.extend(Usage::of_memory(metrics, "index"));

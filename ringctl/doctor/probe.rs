@@ -526,6 +526,17 @@ impl Probe {
         self.figure(|status| status.db_size as f64, "etcd_mvcc_db_total_size_in_bytes")
     }
 
+    /// The early compactions since startup, if one was in the last hour.
+    pub(super) fn recent_early_compactions(&self) -> Option<usize> {
+        let count = self.metric("ringd_early_compactions_total")? as usize;
+        (count > 0 && self.metric("ringd_early_compaction_age_seconds")? < 3600.0).then_some(count)
+    }
+
+    /// What the quota counts: ringd's data, or etcd's whole file.
+    pub(super) fn quota_used(&self) -> f64 {
+        self.metric("ringd_data_bytes").unwrap_or_else(|| self.size())
+    }
+
     pub(super) fn size_in_use(&self) -> f64 {
         self.figure(
             |status| status.db_size_in_use as f64,

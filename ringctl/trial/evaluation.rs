@@ -310,7 +310,7 @@ impl Applier<'_> {
         let kind = Kind::of(&request);
         let refused = match self.limits.check(&entry.data, &request, &store.state) {
             Err(limit) => Some((limit, &mut replay.refusals)),
-            Ok(()) => (self.advised.check_memory(&entry.data, &request, &store.state).err())
+            Ok(()) => (self.advised.check_memory(&request, &store.state).err())
                 .map(|limit| (limit, &mut replay.refusals_as_advised)),
         };
         let faults = self.member.faults(&request, &store.state);

@@ -138,16 +138,11 @@ impl MemberLimits {
         } else if auth::is_change(request) || request.authenticate.is_some() {
             check_accounts(entry, request, state)?;
         }
-        self.check_memory(entry, request, state)
+        self.check_memory(request, state)
     }
 
     /// The part of [`Self::check`] that depends on the member's memory.
-    pub(super) fn check_memory(
-        &self,
-        entry: &Bytes,
-        request: &InternalRaftRequest,
-        state: &State,
-    ) -> Result<(), Limit> {
+    pub(super) fn check_memory(&self, request: &InternalRaftRequest, state: &State) -> Result<(), Limit> {
         let keys = state.keys();
         if let Some(txn) = request.txn.as_ref().filter(|txn| !cost::is_fixed(txn)) {
             let revision = state.readable().revision;
@@ -161,7 +156,7 @@ impl MemberLimits {
                 while !memory.measure(&mut run, keys, MEASURED_KEYS, limits.read_max)? {}
             }
         }
-        if ringd_log_core::deletes_too_much(entry, cost::of_entry(request, keys), state, &self.budget.log_core) {
+        if ringd_log_core::deletes_too_much(cost::of_entry(request, keys), state, &self.budget.log_core) {
             return Err(Limit::Deletions);
         }
         Ok(())

@@ -162,6 +162,7 @@ pub const FLAGS: &[Flag] = &[
     flag("memory-budget", "0", Text, Used),
     flag("io-driver", "auto", Text, Used),
     flag("wal-pad-batches", "false", Boolean, Used),
+    flag("space-protection", "true", Boolean, Used),
     flag("self-repair-limit", "3", Integer, Used),
     flag("scrub-interval", "12h", Duration, Used),
     flag("value-compression", "true", Boolean, Used),

@@ -153,6 +153,8 @@ pub struct StorageConfig {
     pub wal_pad_batches: bool,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
+    /// `--space-protection`.
+    pub protects_space: bool,
     /// `--compaction-batch-limit` and `--compaction-sleep-interval`.
     pub compaction_pace: CompactionPace,
 }
@@ -169,6 +171,7 @@ impl StorageConfig {
             unsafe_no_fsync: boolean(raw, "unsafe-no-fsync")?,
             wal_pad_batches: boolean(raw, "wal-pad-batches")?,
             auto_compaction: auto_compaction(raw)?,
+            protects_space: boolean(raw, "space-protection")?,
             compaction_pace: compaction_pace(raw)?,
         })
     }

@@ -9,6 +9,12 @@ pub struct WriteCost {
     pub stored_bytes: usize,
     /// Its other work, such as compares and deletions, as the bytes of puts that would take as long.
     pub work_bytes: usize,
+    /// The keys that its range deletions may remove.
+    pub deleted_keys: usize,
+    /// The lease that it revokes, or 0. Only the log core knows how many keys that removes.
+    pub revoked_lease: i64,
+    /// Whether it is a compaction or an alarm request, which an operator needs on a full disk.
+    pub is_remedy: bool,
     /// Whether the estimate depends on the store, and so can change while the write waits.
     pub is_variable: bool,
 }
@@ -19,6 +25,9 @@ impl WriteCost {
         WriteCost {
             stored_bytes,
             work_bytes: 0,
+            deleted_keys: 0,
+            revoked_lease: 0,
+            is_remedy: false,
             is_variable: false,
         }
     }

@@ -11,7 +11,8 @@
 //!
 //! * Flows share a resource in proportion to their weights. A *flow* is the requests of one user for one resource
 //!   prefix. An idle flow saves up no credit, and a stream of new flows starves no other flow.
-//! * A write waits only if the window is full, the throttle is closed, the log has no capacity, or other writes wait.
+//! * A write waits only if the window is full, the throttle is closed, other writes wait, or the member lacks the
+//!   capacity for it (`log_core::space::admission`).
 //! * Overload causes backpressure before it causes an error. A write is refused only at a rate limit or a hard bound,
 //!   when too little of its time is left, or after the log has been slow for a whole request timeout.
 //! * A write that is refused here has not been proposed, and so has no effect. A queued write can still be withdrawn

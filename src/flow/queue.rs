@@ -74,7 +74,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the next item, if `is_due` accepts it. The caller then charges its flow.
-    pub fn pop_if(&mut self, is_due: impl FnOnce(&T) -> bool) -> Option<(Flow, T)> {
+    pub fn pop_if(&mut self, is_due: impl FnOnce(&mut T) -> bool) -> Option<(Flow, T)> {
         let lane = loop {
             let mut top = self.order.peek_mut()?;
             let lane = self.lanes.get_mut(&top.0.1).expect("a flow with items has a lane");

@@ -20,9 +20,9 @@ const LIMITS: WriteLimits = WriteLimits {
 };
 /// The cost of comparing many values.
 const COMPARE: WriteCost = WriteCost {
-    stored_bytes: 0,
     work_bytes: 1 << 20,
     is_variable: true,
+    ..WriteCost::storing(0)
 };
 
 fn flow(id: u64) -> Flow {
@@ -210,7 +210,7 @@ impl FloodedLog {
             since,
             deadline: since + 5 * SECOND,
         };
-        self.scheduler.arrive(flow, write, true)
+        self.scheduler.arrive(flow, write, None)
     }
 
     /// Runs for a second, with `queued` writes waiting. Returns the writes completed, and their longest time in flight.
@@ -224,7 +224,7 @@ impl FloodedLog {
                 self.scheduler.completed((0, token), true).unwrap();
                 (completed, longest) = (completed + 1, longest.max(self.now - since));
             }
-            let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| COMPARE)));
+            let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| Ok(COMPARE))));
             while self.scheduler.queued().0 < queued {
                 verdicts.extend(self.arrive(flow(1)));
             }
@@ -312,7 +312,7 @@ fn flows_that_fit_into_the_headroom_get_only_their_share() {
                     verdicts.extend(log.arrive(flow(id as u64)));
                 }
             }
-            verdicts.extend(std::iter::from_fn(|| log.scheduler.poll(|_| COMPARE)));
+            verdicts.extend(std::iter::from_fn(|| log.scheduler.poll(|_| Ok(COMPARE))));
             for verdict in verdicts.drain(..) {
                 let Verdict::Admit(token) = verdict else {
                     panic!("a write was refused")
@@ -373,7 +373,7 @@ fn throttle_follows_its_signals_and_never_stops_writes() {
 fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_window() {
     let mut log = FloodedLog::new(100 * SECOND);
     log.run(3);
-    assert_eq!(log.scheduler.poll(|_| COMPARE), None);
+    assert_eq!(log.scheduler.poll(|_| Ok(COMPARE)), None);
     // The three that wait arrived within the first second, and have five.
     log.scheduler.update(log.signals, 4900 * MS);
     assert!(log.scheduler.take_late().is_empty(), "they can still finish");
@@ -381,7 +381,7 @@ fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_wind
     log.now = 6 * SECOND;
     log.signals.leader = 2;
     log.scheduler.update(log.signals, log.now);
-    assert!((0..3).all(|_| matches!(log.scheduler.poll(|_| COMPARE), Some(Verdict::Refuse(_)))));
+    assert!((0..3).all(|_| matches!(log.scheduler.poll(|_| Ok(COMPARE)), Some(Verdict::Refuse(_)))));
     assert!(matches!(log.arrive(flow(1)), Some(Verdict::Admit(_))));
 }
 
@@ -402,7 +402,7 @@ impl FloodedLog {
             Verdict::Admit(token) => token,
             Verdict::Refuse(token) => panic!("write {token} was refused"),
         };
-        Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| COMPARE)).map(admitted))
+        Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| Ok(COMPARE))).map(admitted))
     }
 }
 
@@ -445,6 +445,25 @@ fn write_is_charged_what_it_costs_when_it_leaves_the_queue() {
 }
 
 #[test]
+fn write_reports_the_obstacle_that_it_has_waited_for() {
+    let mut scheduler = WriteScheduler::default();
+    let write = PendingWrite {
+        id: (0, 1),
+        write: 1,
+        bytes: 100,
+        cost: WriteCost::default(),
+        since: Duration::ZERO,
+        deadline: 5 * SECOND,
+    };
+    assert_eq!(scheduler.arrive(flow(1), write, Some(WaitReason::Disk)), None);
+    assert_eq!(scheduler.poll(|_| Err(WaitReason::Quota)), None);
+    scheduler.update(Signals::default(), SECOND);
+    assert_eq!(scheduler.poll(|_| Ok(COMPARE)), Some(Verdict::Admit(1)));
+    let wait = scheduler.completed((0, 1), true).unwrap();
+    assert_eq!((wait.time, wait.reason), (SECOND, WaitReason::Quota));
+}
+
+#[test]
 fn write_holds_the_window_for_as_long_as_apply_is_busy() {
     let mut log = FloodedLog::new(MS);
     let long = WriteCost {
@@ -460,7 +479,7 @@ fn write_holds_the_window_for_as_long_as_apply_is_busy() {
         };
         log.scheduler.update(log.signals, SECOND);
         assert!(log.scheduler.take_late().is_empty());
-        assert_eq!(log.scheduler.poll(|_| long), verdict);
+        assert_eq!(log.scheduler.poll(|_| Ok(long)), verdict);
     }
 }
 
@@ -545,9 +564,9 @@ fn a_flow_for_each_write_does_not_evade_backpressure() {
 fn lost_writes_do_not_hold_the_window() {
     let mut log = FloodedLog::new(100 * SECOND);
     log.run(3);
-    assert_eq!(log.scheduler.poll(|_| COMPARE), None);
+    assert_eq!(log.scheduler.poll(|_| Ok(COMPARE)), None);
     assert!(log.scheduler.take_late().is_empty());
-    assert!(matches!(log.scheduler.poll(|_| COMPARE), Some(Verdict::Admit(_))));
+    assert!(matches!(log.scheduler.poll(|_| Ok(COMPARE)), Some(Verdict::Admit(_))));
 }
 
 #[test]

@@ -14,11 +14,28 @@ pub enum WaitReason {
     Checkpoint,
     /// Writes were throttled because watches lagged.
     Watches,
+    /// The pending proposals had taken their memory.
+    Memory,
+    /// Disk space had to be allocated or freed.
+    Disk,
+    /// Near the quota, earlier writes had to be applied or stored to show what is left.
+    Quota,
+    /// The quota or the index was full of history that a compaction was about to remove.
+    History,
 }
 
 impl WaitReason {
     /// The names in metrics, logs and `ringctl top`, by discriminant.
-    pub const NAMES: [&str; 4] = ["cpu", "wal", "checkpoint", "watches"];
+    pub const NAMES: [&str; 8] = [
+        "cpu",
+        "wal",
+        "checkpoint",
+        "watches",
+        "memory",
+        "disk",
+        "quota",
+        "history",
+    ];
 }
 
 /// The time that a request has waited, and the reason for most of it.

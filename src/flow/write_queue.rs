@@ -43,7 +43,7 @@ impl<T> WriteQueue<T> {
     }
 
     /// Removes the next write, if `is_due` accepts it. The caller then charges its flow.
-    pub(crate) fn pop_if(&mut self, is_due: impl FnOnce(&T) -> bool) -> Option<(Flow, T)> {
+    pub(crate) fn pop_if(&mut self, is_due: impl FnOnce(&mut T) -> bool) -> Option<(Flow, T)> {
         let is_costly = !self.costly.is_empty() && (self.cheap_credit == 0 || self.cheap.is_empty());
         self.of_kind(is_costly).pop_if(is_due)
     }

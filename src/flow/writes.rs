@@ -160,8 +160,8 @@ impl<T> WriteScheduler<T> {
         self.is_applying = signals.is_applying;
     }
 
-    /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.
-    pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, has_capacity: bool) -> Option<Verdict<T>> {
+    /// Takes a new write. Returns `None` if it has to wait. `obstacle` is why the member cannot take it now.
+    pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, obstacle: Option<WaitReason>) -> Option<Verdict<T>> {
         // A flow with nothing queued has headroom in the window and in the queue. All writes of a busy client may fit
         // into that headroom, so beyond a burst its flow bypasses the queue only within its share.
         let is_costly = write.is_costly();
@@ -170,7 +170,7 @@ impl<T> WriteScheduler<T> {
             self.window.expect_light_flow(self.now);
         }
         let is_below = |used: u64, limit: u64| used < limit + u64::from(is_light) * limit / 2;
-        let is_open = has_capacity && self.throttle.reason().is_none();
+        let is_open = obstacle.is_none() && self.throttle.reason().is_none();
         let fits =
             || is_below(self.window.in_flight, self.window.size) || is_below(self.in_flight_cost, self.silence_bytes());
         let burst = self.window.size / 2;
@@ -182,34 +182,38 @@ impl<T> WriteScheduler<T> {
         if !has_space || !is_below(self.queued_bytes, WRITE_QUEUE_BYTES_MAX) {
             return Some(Verdict::Refuse(write.write));
         }
+        self.reason = obstacle.unwrap_or(self.reason);
         self.queued_bytes += write.size();
         self.queue.push(flow, is_costly, write);
         self.assert_consistent();
         None
     }
 
-    /// The next queued write that has stopped waiting. `estimate` gives the present cost of a write whose cost is
-    /// variable, because the writes before it may have changed the store.
-    pub fn poll(&mut self, estimate: impl FnOnce(&mut T) -> WriteCost) -> Option<Verdict<T>> {
+    /// The next queued write that has stopped waiting. `check` gives the obstacle of the write whose turn it is, or
+    /// else its present cost, because the writes before it may have changed the store.
+    pub fn poll(&mut self, check: impl FnOnce(&mut T) -> Result<WriteCost, WaitReason>) -> Option<Verdict<T>> {
         if !self.is_window_open() {
             self.reason = WaitReason::Wal;
             return None;
         }
         let now = self.now;
         let throttled = self.throttle.reason();
-        let popped = (self.queue)
-            .pop_if(|write| throttled.is_none() || self.throttle.is_overdue(now.saturating_sub(write.since)));
-        let Some((flow, mut write)) = popped else {
-            self.reason = throttled.unwrap_or(self.reason);
-            return None;
-        };
+        let mut checked = Err(throttled.unwrap_or(self.reason));
+        let popped = self.queue.pop_if(|write| {
+            if throttled.is_none() || self.throttle.is_overdue(now.saturating_sub(write.since)) {
+                checked = check(&mut write.write);
+            }
+            checked.is_ok()
+        });
+        let cost = checked.map_err(|reason| self.reason = reason).ok()?;
+        let (flow, mut write) = popped.expect("the write has passed its check");
         self.queued_bytes -= write.size();
         if write.is_too_late(self.window.expected_latency(), now) {
             return Some(Verdict::Refuse(write.write));
         }
         let was_costly = write.is_costly();
         if write.cost.is_variable {
-            write.cost = estimate(&mut write.write);
+            write.cost = cost;
         }
         self.queue.charge(flow, was_costly, write.total_cost());
         match throttled {

@@ -70,8 +70,6 @@ pub enum ServerBug {
     RefusesBeforeSegment,
     /// A member whose disk was full never accepts writes again.
     StaysFull,
-    /// The quota omits all free pages, as if slow readers had added them.
-    OverstatesReaders,
     /// A write is refused whenever another proposal is pending.
     RefusesConcurrentWrites,
     /// A proposal that its client has withdrawn is proposed all the same.

@@ -35,6 +35,62 @@ impl LeaderChangeCause {
     }
 }
 
+/// Why a checkpoint begins. The first three reasons are those of a flush, and the others the reclaimer's debts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CheckpointReason {
+    /// Something waits for the checkpoint.
+    #[default]
+    Request,
+    /// The changes have reached their limit in memory, in the WAL, in the headroom or below the quota.
+    Bytes,
+    /// The changes have waited for an interval.
+    Age,
+    /// The page file has records that a compaction has removed.
+    Records,
+    /// The page file has values in the uncompressed format 1.
+    Format,
+    /// The page file or the WAL takes disk space that it no longer needs, or the disk is full.
+    Space,
+    /// Dictionaries may have samples of deleted values. It begins a whole defragmentation.
+    Samples,
+}
+
+impl CheckpointReason {
+    /// The kinds and the reasons in metrics, by discriminant.
+    pub const NAMES: [(&str, &str); 7] = [
+        ("flush", "request"),
+        ("flush", "bytes"),
+        ("flush", "age"),
+        ("reclaim", "records"),
+        ("reclaim", "format"),
+        ("reclaim", "space"),
+        ("reclaim", "samples"),
+    ];
+
+    pub(crate) fn is_flush(self) -> bool {
+        matches!(self, Self::Request | Self::Bytes | Self::Age)
+    }
+}
+
+/// Why a write is refused for lack of capacity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The pending proposals have taken their memory.
+    Memory,
+    /// The write deletes more keys than memory can hold until their checkpoint.
+    Deletion,
+    Disk,
+    Quota,
+    Index,
+    /// The write creates a key, and live data is near the quota.
+    Creation,
+}
+
+impl Refusal {
+    /// The names in metrics, by discriminant.
+    pub const NAMES: [&str; 6] = ["memory", "deletion", "disk", "quota", "index", "creation"];
+}
+
 /// The log core's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogCoreCounters {
@@ -91,6 +147,14 @@ pub struct LogCoreCounters {
     pub group_commits: WalGroupCommitStats,
     /// Per checkpoint, the duration of its final write plus the time that writes were blocked by it.
     pub commits: Histogram,
+    /// Checkpoints begun, indexed by [`CheckpointReason`].
+    pub checkpoints: [u64; CheckpointReason::NAMES.len()],
+    /// Writes refused, indexed by [`Refusal`].
+    pub refusals: [u64; Refusal::NAMES.len()],
+    /// Early compactions applied.
+    pub early_compactions: u64,
+    /// When the last of them was applied.
+    pub early_compacted_at: Option<Duration>,
     /// Times that corrupt WAL segments were retired.
     pub segments_retired: u64,
     /// Times that the only WAL segment was recycled on a full disk.
@@ -130,6 +194,10 @@ impl Default for LogCoreCounters {
             delta_saved_bytes: 0,
             group_commits: WalGroupCommitStats::default(),
             commits: disk_times(),
+            checkpoints: [0; _],
+            refusals: [0; _],
+            early_compactions: 0,
+            early_compacted_at: None,
             segments_retired: 0,
             segments_recycled: 0,
             metadata_rewrites: 0,

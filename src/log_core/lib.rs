@@ -50,10 +50,10 @@ mod storage;
 pub mod write_time;
 
 pub use apply::loader::stored_bytes;
-pub use apply::pause::exceeds_memory as deletes_too_much;
 pub use membership::autopilot::AutopilotAction;
 pub use membership::recovery::{bump as recovery_bump, revision_for_bump};
 pub use repair::phases::RepairAllowance;
 pub use requests::read_pacer::ReadPacer;
 pub use snapshots::install::FollowedLeader;
+pub use space::deletes_too_much;
 pub use space::disk_limits::DiskLimits;

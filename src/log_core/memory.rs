@@ -2,8 +2,8 @@
 
 use crate::limits::pages::RESERVE_WRITES_BYTES_MAX;
 use crate::limits::{
-    CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
-    RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
+    CHECKPOINT_DIRTY_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX, RAFT_CATCHUP_BYTES_MAX,
+    RAFT_UNAPPLIED_BYTES_MAX, SPACE_MARGIN_PART, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use ringd_memory::pool::{Class, PoolBounds};
 use ringd_proto::texts::INDEX_FULL;
@@ -88,7 +88,7 @@ impl MemoryLimits {
         if index < self.index_max {
             return None;
         }
-        let with_margin = index as u64 * CHECKPOINT_QUOTA_MARGIN / (CHECKPOINT_QUOTA_MARGIN - 1);
+        let with_margin = index as u64 * SPACE_MARGIN_PART / (SPACE_MARGIN_PART - 1);
         let needed = (with_margin * 16 / self.index_sixteenths as u64).div_ceil(1 << 20);
         Some(format!(
             "the {INDEX_FULL} takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \

@@ -45,6 +45,8 @@ pub struct Options {
     pub simple_token_ttl: Duration,
     /// The auto compaction mode and retention.
     pub auto_compaction: AutoCompaction,
+    /// Whether disposable history is compacted early, and creations are refused first (`--space-protection`).
+    pub protects_space: bool,
     /// The batch size and the pauses that throttle a compaction.
     pub compaction_pace: CompactionPace,
 }

@@ -695,6 +695,7 @@ fn boot(
             disk: Some(disk),
             simple_token_ttl: config.auth.simple_token_ttl,
             auto_compaction: config.storage.auto_compaction,
+            protects_space: config.storage.protects_space,
             compaction_pace: config.storage.compaction_pace,
         },
         lessor: LessorConfig {
@@ -757,8 +758,8 @@ fn requested_driver(choice: IoDriver) -> Option<IoDriverKind> {
     }
 }
 
-/// The hard size limit of the page file. The quota rejects writes much earlier; the margin is for freed pages that
-/// readers or the older of the last two checkpoints still hold.
+/// The hard size limit of the page file. The quota rejects writes much earlier; the margin is for padding, and for
+/// freed pages that readers or the older of the last two checkpoints still hold.
 fn page_file_limit(quota_bytes: u64) -> u64 {
     quota_bytes.saturating_mul(2).saturating_add(PIN_BYTES_MAX)
 }

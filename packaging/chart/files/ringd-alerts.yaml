@@ -55,11 +55,17 @@ groups:
           summary: "{{ $labels.instance }} is out of space, which raises no alarm while a quorum has space"
           manual: docs/runbooks/database-full.md
       - alert: RingdQuotaNearlyFull
-        expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8
+        expr: ringd_data_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its quota"
+          manual: docs/runbooks/database-full.md
+      - alert: RingdCreationsRefused
+        expr: increase(ringd_refused_writes_total{job!="",reason="creation"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new keys, because live data has nearly filled its quota"
           manual: docs/runbooks/database-full.md
       - alert: RingdPrefixQuotaNearlyFull
         expr: >-

@@ -289,12 +289,12 @@ pub(super) fn databases(cluster_probe: &ClusterProbe) -> String {
         .enumerate()
         .filter_map(|(position, member)| {
             let probe = member.probe.as_ref().ok()?;
-            let free = probe.quota().map_or(0.0, |quota| (quota - probe.size()).max(0.0));
+            let free = probe.quota().map_or(0.0, |quota| (quota - probe.quota_used()).max(0.0));
             let quota = probe.quota().map_or("no quota".to_string(), bytes);
             Some(Bar {
                 name: member.name(),
-                parts: [probe.size(), free],
-                label: format!("{} of {quota}", bytes(probe.size())),
+                parts: [probe.quota_used(), free],
+                label: format!("{} of {quota}", bytes(probe.quota_used())),
                 member: Some(position),
             })
         });

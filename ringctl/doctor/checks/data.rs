@@ -115,6 +115,13 @@ const LARGE_HISTORY: Condition = Condition {
            --quota-backend-bytes.",
     runbook: "docs/runbooks/database-full.md",
 };
+const EARLY_COMPACTIONS: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The history is being compacted early",
+    cure: "Writes go on, but slow watches and paged lists must start again. Stop the client that keeps rewriting these \
+           keys, or raise the limit that the leader's log names.",
+    runbook: "docs/runbooks/database-full.md",
+};
 
 const REPAIRS: &str = "ringd_repairs_total";
 
@@ -226,16 +233,21 @@ pub(super) fn repairs(exam: &Examination, outcome: &mut Outcome) {
 pub(super) fn quota(exam: &Examination, outcome: &mut Outcome) {
     outcome.each(exam, QUOTA, |seen| {
         let probe = seen.probe()?;
-        let Some(quota) = probe.quota().filter(|quota| probe.size() >= QUOTA_SHARE * quota) else {
+        let Some(quota) = probe.quota().filter(|quota| probe.quota_used() >= QUOTA_SHARE * quota) else {
             probe.metrics()?;
             // A learner raises no alarm, and only its metrics need no login.
             let is_out = probe.is_learner() && probe.metric("ringd_out_of_space") == Some(1.0);
             let reported = probe.error(StatusError::OutOfSpace);
             return Ok(reported.or(is_out.then(|| "ringd_out_of_space is 1".to_string())));
         };
-        let percent = 100.0 * probe.size() / quota;
-        let [size, in_use, quota] = [probe.size(), probe.size_in_use(), quota].map(bytes);
-        Ok(Some(format!("{size} of {quota} ({percent:.0}%), {in_use} in use")))
+        let percent = 100.0 * probe.quota_used() / quota;
+        let [size, in_use, quota] = [probe.quota_used(), probe.size_in_use(), quota].map(bytes);
+        let in_use = if probe.is_ringd() {
+            String::new()
+        } else {
+            format!(", {in_use} in use")
+        };
+        Ok(Some(format!("{size} of {quota} ({percent:.0}%){in_use}")))
     });
     if let Some(metrics) = exam.cluster_probe.best().and_then(|best| best.metrics().ok()) {
         for usage in Usage::of_prefixes(metrics)
@@ -281,7 +293,13 @@ pub(super) fn compaction(exam: &Examination, outcome: &mut Outcome) {
     let Some(seen) = exam.members.iter().find(|seen| is_best(seen)) else {
         return;
     };
-    if !matches!(uncompacted(seen), Ok(Some(_)))
+    if let Some(count) = seen.probe().ok().and_then(Probe::recent_early_compactions) {
+        let mut evidence = format!("{}: {}", seen.member.name(), counted(count, "early compaction"));
+        if !exam.most_rewritten.is_empty() {
+            evidence += &format!("; most rewritten: {}", exam.most_rewritten.join(", "));
+        }
+        outcome.add(EARLY_COMPACTIONS, evidence);
+    } else if !matches!(uncompacted(seen), Ok(Some(_)))
         && let Ok(probe) = seen.probe()
         && let Ok(history) = History::of(probe)
     {

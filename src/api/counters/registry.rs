@@ -1,6 +1,7 @@
 //! The metrics of the serve cores. Each writes only its own, and can read those of all.
 
 use super::clients::ClientVersions;
+use ringd_flow::WaitReason;
 use ringd_metrics::Cell;
 use ringd_metrics::LatencyHistogram;
 use ringd_metrics::{SharedHistogram, exponential};
@@ -129,8 +130,8 @@ pub struct CoreMetrics {
     pub proposals_failed: Cell,
     /// Reads and applies that exceeded `--warning-apply-duration`.
     pub slow: Cell,
-    /// Waits of requests for their turn, by `flow::WaitReason`.
-    pub waits: [SharedHistogram; 4],
+    /// Waits of requests for their turn, by [`WaitReason`].
+    pub waits: [SharedHistogram; WaitReason::NAMES.len()],
     /// Requests that exceeded a rate limit.
     pub rate_limited: Cell,
     /// Times that backpressure paused a connection.

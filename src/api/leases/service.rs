@@ -21,7 +21,6 @@ use ringd_proto::etcdserverpb::{
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::state::lease::TimeToLive;
 use ringd_state_machine::state::outcome::ApplyResponse;
-use ringd_state_machine::state::quota;
 
 pub(crate) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // Like etcd, picks a random positive id. A collision is rejected by apply, and is as unlikely as in etcd.
@@ -32,7 +31,7 @@ pub(crate) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Resul
         lease_grant: Some(request),
         ..Default::default()
     };
-    match cx.propose(request, quota::LEASE_BYTES).await? {
+    match cx.propose(request).await? {
         (header, ApplyResponse::LeaseGrant { id, ttl_s }) => Ok(LeaseGrantResponse {
             header: Some(header),
             id,
@@ -48,7 +47,7 @@ pub(crate) async fn revoke(cx: &Context, request: LeaseRevokeRequest) -> Result<
         lease_revoke: Some(request),
         ..Default::default()
     };
-    let (header, _) = cx.propose(request, 0).await?;
+    let (header, _) = cx.propose(request).await?;
     let header = Some(header);
     Ok(LeaseRevokeResponse { header })
 }

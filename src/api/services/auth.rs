@@ -31,7 +31,7 @@ macro_rules! entry {
 
 /// Proposes an auth request and waits for its result.
 async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
-    match cx.propose(request, 0).await? {
+    match cx.propose(request).await? {
         (header, ApplyResponse::Access(result)) => Ok((Some(header), result)),
         (_, other) => unreachable!("expected an auth result, got {other:?}"),
     }

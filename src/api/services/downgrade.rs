@@ -82,7 +82,7 @@ pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result
             downgrade_info_set: Some(change),
             ..Default::default()
         };
-        cx.propose(request, 0).await?;
+        cx.propose(request).await?;
     } else if command.action == DowngradeAction::Cancel {
         end_hold(cx, &status).await?;
     }
@@ -110,7 +110,7 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
         cluster_version_set: Some(ClusterVersionSetRequest { ver }),
         ..Default::default()
     };
-    cx.propose(request, 0).await.map(drop)
+    cx.propose(request).await.map(drop)
 }
 
 #[cfg(test)]

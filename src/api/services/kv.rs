@@ -207,7 +207,7 @@ pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<
         compaction: Some(request),
         ..Default::default()
     };
-    let (header, _) = cx.propose(request, 0).await?;
+    let (header, _) = cx.propose(request).await?;
     let header = Some(header);
     Ok(CompactionResponse { header })
 }

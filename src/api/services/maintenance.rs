@@ -93,7 +93,7 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
             alarm: Some(request),
             ..Default::default()
         };
-        cx.propose_on(basis, request, 0).await
+        cx.propose_on(basis, request).await
     };
     match cx.with_permission(attempt).await? {
         (header, ApplyResponse::Alarm(alarms)) => Ok(AlarmResponse {

@@ -24,7 +24,7 @@ async fn report(cx: &Context, after: Option<Witness>, with_state: bool) -> Resul
             auth_status: Some(AuthStatusRequest {}),
             ..Default::default()
         };
-        cx.propose_confirmed(witness, 0).await?;
+        cx.propose_confirmed(witness).await?;
     }
     let mut response = cx.query(rpc::Metadata { after, with_state }).await?;
     // The accounts may be newer than the permissions that admitted the call.

@@ -42,7 +42,7 @@ async fn propose(cx: &Context, basis: ViewBasis, quota: Quota) -> Result<Option<
         }
     }
     let (header, _) = cx
-        .propose_on(basis, prefix_quotas::entry(Some(quota), report.supporters), 0)
+        .propose_on(basis, prefix_quotas::entry(Some(quota), report.supporters))
         .await?;
     Ok(Some(header))
 }

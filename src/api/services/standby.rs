@@ -104,7 +104,7 @@ pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Resul
         None => report.supporters,
     };
     let entry = standby::resetting_change_entry(request, supporters, report.allowance_resetters);
-    match cx.propose_confirmed(entry, 0).await? {
+    match cx.propose_confirmed(entry).await? {
         (header, ApplyResponse::Standby { epoch }) => Ok(StandbyChangeResponse {
             header: Some(header),
             epoch,
@@ -123,9 +123,6 @@ pub(super) async fn append(cx: &Context, request: StandbyAppendRequest) -> Resul
         serve::sleep(STANDBY_ORDER_POLL).await;
     }
     LAST_BATCH.set((request.epoch, request.sequence));
-    let stored_bytes = request.changes.len();
-    let (header, _) = cx
-        .propose_confirmed(standby::append_entry(request), stored_bytes)
-        .await?;
+    let (header, _) = cx.propose_confirmed(standby::append_entry(request)).await?;
     Ok(StandbyAppendResponse { header: Some(header) })
 }

@@ -6,16 +6,13 @@
 
 use crate::checkpoint::CheckpointScheduler;
 use crate::consensus::node::Node;
-use crate::memory::MemoryLimits;
 use crate::space::{self, LimitScope};
-use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use ringd_flow::WriteCost;
 use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
-use ringd_state_machine::limits::{DELETION_BYTES, WINDOW_SHARED_KEY_BYTES_MIN};
 use ringd_state_machine::state::entry::decode_entry;
-use ringd_state_machine::state::{State, cost, quota};
+use ringd_state_machine::state::{State, cost};
 use std::time::Duration;
 
 /// A member whose peers have more memory applies no more puts once its index exceeds its share by 1/N.
@@ -63,7 +60,7 @@ impl ApplyPause {
 struct EntryEffect {
     index: u64,
     adds_data: bool,
-    deleted_keys: usize,
+    cost: WriteCost,
 }
 
 /// Pauses apply before an entry that the member cannot hold.
@@ -123,9 +120,7 @@ impl ApplyGate {
         let index_max = memory.index_max.saturating_add(memory.index_max / INDEX_PAUSE_MARGIN);
         let is_index_full =
             !self.may_index_grow && !node.is_sole_voter() && space::charged_index_bytes(state, &memory) >= index_max;
-        let room = deletion_room(state, &checkpoints.memory());
-        let live_keys = state.keys().live_keys();
-        if !is_overrun && !is_index_full && live_keys * (DELETION_BYTES + WINDOW_SHARED_KEY_BYTES_MIN) <= room {
+        if !is_overrun && !is_index_full && state.keys().live_keys() <= space::deletable_keys(state, &memory) {
             return None;
         }
         if self.examined.index != next.index {
@@ -136,8 +131,7 @@ impl ApplyGate {
         } else if self.examined.adds_data && is_overrun {
             Some(ApplyPause::Overrun)
         } else {
-            let bytes = self.examined.deleted_keys.min(live_keys) * bytes_per_deletion(state);
-            (bytes > room).then_some(ApplyPause::Deletion)
+            space::deletes_too_much(self.examined.cost, state, &memory).then_some(ApplyPause::Deletion)
         }
     }
 }
@@ -153,17 +147,6 @@ fn is_overrun(node: &Node, state: &State, checkpoints: &CheckpointScheduler) -> 
         > spare.max(memory.full_disk_admission_max()) as u64
 }
 
-/// The memory that the deletion of an average key takes until its checkpoint.
-fn bytes_per_deletion(state: &State) -> usize {
-    let length = state.keys().live_key_bytes() / state.keys().live_keys().max(1);
-    DELETION_BYTES
-        + if length < WINDOW_SHARED_KEY_BYTES_MIN {
-            length
-        } else {
-            0
-        }
-}
-
 fn effect_of(entry: &Entry, state: &State) -> EntryEffect {
     let mut request = InternalRaftRequest::default();
     let is_delta = is_delta_entry(entry);
@@ -171,34 +154,14 @@ fn effect_of(entry: &Entry, state: &State) -> EntryEffect {
     let is_request = !is_delta
         && entry.get_entry_type() == EntryType::EntryNormal
         && decode_entry(&entry.data, &mut request).is_ok();
-    let has_puts = is_delta || is_request && quota::entry_bytes(&request) > 0;
+    let cost = if is_request {
+        cost::of_entry(&request, state.keys())
+    } else {
+        WriteCost::default()
+    };
     EntryEffect {
         index: entry.index,
-        adds_data: has_puts && !state.alarms().is_raised(AlarmType::Nospace),
-        deleted_keys: deleted_keys(&request, state),
+        adds_data: (is_delta || cost.stored_bytes > 0) && !state.alarms().is_raised(AlarmType::Nospace),
+        cost,
     }
-}
-
-fn deleted_keys(request: &InternalRaftRequest, state: &State) -> usize {
-    match &request.lease_revoke {
-        Some(revoke) => state.lessor().key_count(revoke.id),
-        None => cost::deleted_keys(request, state.keys()),
-    }
-}
-
-/// The memory that the deletions of one entry may take. Small deletions always pass, since they are the remedy.
-fn deletion_room(state: &State, memory: &MemoryLimits) -> usize {
-    (memory.entry_peak_max.saturating_sub(space::index_bytes(state))).max(memory.unstored_max as usize)
-}
-
-/// Whether apply would pause before the deletions of a client's write. Its member refuses such a write, because the
-/// other members usually have the same memory, and would all stop.
-pub fn exceeds_memory(payload: &Bytes, cost: WriteCost, state: &State, memory: &MemoryLimits) -> bool {
-    // The work of a deletion is larger than its memory, so a cheaper write need not be decoded.
-    if cost.work_bytes <= memory.unstored_max as usize {
-        return false;
-    }
-    let mut request = InternalRaftRequest::default();
-    decode_entry(payload, &mut request).is_ok()
-        && deleted_keys(&request, state) * bytes_per_deletion(state) > deletion_room(state, memory)
 }

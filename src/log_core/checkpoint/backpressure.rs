@@ -44,7 +44,6 @@ impl CheckpointScheduler {
     /// Counts bytes of entries that were applied.
     pub(crate) fn count_applied(&mut self, bytes: u64) {
         self.backlog.dirty.bytes += bytes;
-        self.headroom.count_applied(bytes);
     }
 
     /// Whether apply must wait for a checkpoint (backpressure, safety rule 19).

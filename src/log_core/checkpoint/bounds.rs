@@ -17,8 +17,6 @@ pub(super) struct Bounds {
     pub unstored_max: u64,
     /// The size to which the event window is trimmed.
     pub window_bytes: usize,
-    /// The backend quota; `u64::MAX` if there is none.
-    pub quota_bytes: u64,
     /// Reads that keep more than this many bytes of the page file from being reused are aborted.
     pub pin_bytes_max: u64,
 }
@@ -30,7 +28,6 @@ impl Bounds {
             checkpoint_at: options.memory.checkpoint_at,
             unstored_max: options.memory.unstored_max,
             window_bytes: options.memory.window,
-            quota_bytes: options.quota_bytes.unwrap_or(u64::MAX),
             pin_bytes_max: PIN_BYTES_MAX,
         }
     }

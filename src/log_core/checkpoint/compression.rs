@@ -9,8 +9,6 @@ use ringd_storage::pages::{CheckpointInput, CompressedValues, CompressionJob, Fi
 const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that one checkpoint migrates from file format 1.
 const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
-/// One checkpoint migrates at most this part (1/N) of what is left of the backend quota.
-const MIGRATION_QUOTA_PART: u64 = 8;
 
 /// The compression job of the pending checkpoint.
 #[derive(Default)]
@@ -90,25 +88,22 @@ impl CheckpointCompression {
         matches!(self.job, CompressionJobState::None | CompressionJobState::Done(_))
     }
 
-    /// Adds the compressed values to the checkpoint's input `cut`, and about `migration_bytes` of old values.
-    pub(super) fn begin(&mut self, cut: &mut CheckpointInput, migration_bytes: usize) {
+    /// Adds the compressed values to the checkpoint's input `cut`, and some old values if it `migrates`.
+    pub(super) fn begin(&mut self, cut: &mut CheckpointInput, migrates: bool) {
         if let CompressionJobState::Done(result) = std::mem::take(&mut self.job) {
             cut.compressed = Some(result);
         }
-        self.migrating = self.migration.head(migration_bytes);
+        self.migrating = self.migration.head(usize::from(migrates) * MIGRATION_CHECKPOINT_BYTES);
         cut.migration = self.migrating.clone();
     }
 
-    /// Advances the background compression of old values after the running checkpoint has committed. Returns true if
-    /// that finished it.
-    pub(super) fn committed(&mut self) -> bool {
+    /// Advances the background compression of old values after the running checkpoint has committed.
+    pub(super) fn committed(&mut self) {
         let done = std::mem::take(&mut self.migrating);
         self.migration.advance(&done);
-        let has_finished = !done.is_empty() && self.migration.is_empty();
-        if has_finished {
+        if !done.is_empty() && self.migration.is_empty() {
             tracing::info!("finished compressing stored values");
         }
-        has_finished
     }
 
     /// Skips compressing the current batch of old values until the next startup, after a checkpoint hit a corrupt or
@@ -116,10 +111,4 @@ impl CheckpointCompression {
     pub(super) fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }
-}
-
-/// The bytes of old values that one checkpoint may rewrite with `quota_left` bytes left of the backend quota. The old
-/// copies count against the quota for two more checkpoints. Never 0, because compression may be what frees the quota.
-pub(super) fn migration_step_bytes(quota_left: u64) -> usize {
-    (quota_left / MIGRATION_QUOTA_PART).clamp(1, MIGRATION_CHECKPOINT_BYTES as u64) as usize
 }

@@ -1,4 +1,4 @@
-//! Encodes raft's `ConfState` and the member and cluster IDs for the page store's meta page.
+//! Encodes raft's `ConfState`, the member and cluster IDs and the member's notes for the page store's meta page.
 
 use crate::consensus::replica::Identity;
 use bytes::Bytes;
@@ -14,6 +14,18 @@ struct StoredMembership {
     /// the member's first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<MemberAndClusterId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    notes: Option<Notes>,
+}
+
+/// What a member remembers across restarts about its own page file. It is not replicated, and may be lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Notes {
+    /// How many compactions in a row have kept little history (`space::history`).
+    pub short_compactions: u8,
+    /// When the dictionaries were last replaced, in seconds of Unix time; 0 if that is unknown.
+    pub erased_at: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,6 +49,14 @@ pub(crate) fn owner(bytes: &[u8]) -> Result<Option<Identity>, serde_json::Error>
     Ok(membership(bytes)?.owner.map(identity))
 }
 
+/// Decodes the notes. Startup reports a membership that cannot be decoded.
+pub(crate) fn notes(bytes: &[u8]) -> Notes {
+    membership(bytes)
+        .ok()
+        .and_then(|stored| stored.notes)
+        .unwrap_or_default()
+}
+
 fn membership(bytes: &[u8]) -> Result<StoredMembership, serde_json::Error> {
     if bytes.is_empty() {
         Ok(StoredMembership::default())
@@ -47,6 +67,10 @@ fn membership(bytes: &[u8]) -> Result<StoredMembership, serde_json::Error> {
 
 /// Encodes `conf_state` with `identity` as the owner.
 pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
+    encode_with_notes(conf_state, identity, Notes::default())
+}
+
+pub(super) fn encode_with_notes(conf_state: &ConfState, identity: Identity, notes: Notes) -> Bytes {
     let membership = StoredMembership {
         voters: conf_state.voters.clone(),
         learners: conf_state.learners.clone(),
@@ -54,6 +78,7 @@ pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
             member: identity.member_id,
             cluster: identity.cluster_id,
         }),
+        notes: (notes != Notes::default()).then_some(notes),
     };
     serde_json::to_vec(&membership)
         .expect("numbers in lists are JSON")

@@ -12,10 +12,8 @@ impl CheckpointScheduler {
     /// Whether the page store is busy, or a checkpoint that is not held will follow without another write.
     pub(crate) fn has_work(&self, state: &State) -> bool {
         let is_running = self.is_active() || !self.store.is_idle() || self.is_defragmenting();
-        let is_pending = !self.covers(state)
-            || self.has_removed(state)
-            || self.background_shrink.is_active()
-            || self.compression.is_migrating();
+        let is_pending =
+            self.has_changes(state) || self.reclaimer.may_have_spare_space() || self.compression.is_migrating();
         is_running || self.is_requested() || is_pending && !self.demand.is_held
     }
 }

@@ -12,7 +12,7 @@ const COPY_BYTES_PER_MILLISECOND: u64 = 4 << 10;
 /// The longest time that a copy may take: two intervals of heavier load.
 const COPY_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The commits that are held as a reader would hold them, each with the time at which its successor was cut.
+/// The commits that are held as a reader would hold them, each with the time at which a copy of it has ended.
 #[derive(Default)]
 pub(super) struct RecentCommits(VecDeque<(Duration, Root)>);
 
@@ -20,8 +20,12 @@ impl RecentCommits {
     /// Holds the commit that a checkpoint is about to supersede, in a file of `size` bytes.
     pub(super) fn hold(&mut self, root: &Root, size: u64, now: Duration) {
         let copy_time = Duration::from_millis(size / COPY_BYTES_PER_MILLISECOND).min(COPY_TIME_MAX);
-        self.0.push_back((now, root.clone()));
-        self.0.retain(|(since, _)| now < *since + copy_time);
+        self.0.push_back((now + copy_time, root.clone()));
+    }
+
+    /// Lets the commits go that no copy needs any more.
+    pub(super) fn expire(&mut self, now: Duration) {
+        while self.0.pop_front_if(|(until, _)| *until <= now).is_some() {}
     }
 
     /// Lets all commits go, because their space is wanted.

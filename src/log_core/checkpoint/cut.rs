@@ -74,11 +74,6 @@ impl PendingCompactionDeletes {
         self.queued.len() >= CHECKPOINT_REMOVED_MAX || self.has_remainder
     }
 
-    /// Whether the running checkpoint deletes compacted records, or writes tombstones that the next one deletes.
-    pub(super) fn is_in_flight(&self) -> bool {
-        self.in_flight_end.is_some() || !self.tombstones.is_empty()
-    }
-
     /// Builds a checkpoint's input from `changes`. `stored` is the metadata of the last checkpoint. Only the removed
     /// records that the page file does not have stay in `changes`, for a retry.
     ///

@@ -1,15 +1,11 @@
-//! Runs a defragmentation for the requests that wait for one, or when `erasure` finds one due. Checkpoints first delete
-//! the records that are compacted; then the page store's steps take turns with them.
+//! Runs a defragmentation for the requests that wait for one, or for the reclaimer. Checkpoints first delete the
+//! records that are compacted; then the page store's steps take turns with them.
 
 use super::cut::PendingCompactionDeletes;
-use super::erasure::ErasureSchedule;
 use super::phase::{MetaWrite, Phase};
-use super::schedule::voter_rank;
-use super::{CheckpointEvent, CheckpointFacts, CheckpointScheduler, StorageSpaceShortage};
-use crate::consensus::node::Node;
+use super::{CheckpointEvent, CheckpointScheduler};
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use crate::mailbox::replies::Waiter;
-use ringd_state_machine::state::State;
 use ringd_storage::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress};
 use std::time::Duration;
 
@@ -37,9 +33,6 @@ pub(super) struct Defragmentations {
     began_at: Option<Duration>,
     /// The checkpoints of changes that have aborted in a row while requests waited.
     aborts: u32,
-    /// The compact revision at which the running defragmentation began.
-    compact_revision: i64,
-    erasure: ErasureSchedule,
 }
 
 impl Defragmentations {
@@ -47,8 +40,13 @@ impl Defragmentations {
         matches!(self.stage, Stage::Deleting { .. }) || self.stage == Stage::Idle && !self.next.is_empty()
     }
 
-    pub(super) fn is_step_due(&self) -> bool {
-        self.stage == Stage::StepDue
+    pub(super) fn is_requested(&self) -> bool {
+        !self.running.is_empty() || !self.next.is_empty()
+    }
+
+    /// Begins a defragmentation that nobody waits for. No compacted record may be left.
+    pub(super) fn begin_unrequested(&mut self) {
+        self.stage = Stage::Stepping;
     }
 
     pub(super) fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
@@ -59,14 +57,13 @@ impl Defragmentations {
     pub(super) fn cut(&mut self, compact_revision: i64) {
         if self.stage == Stage::Idle && !self.next.is_empty() {
             self.running.append(&mut self.next);
-            self.compact_revision = compact_revision;
             self.stage = Stage::Deleting { compact_revision };
         }
     }
 
     /// Records that a checkpoint of changes has aborted.
     pub(super) fn aborted(&mut self) {
-        self.aborts += u32::from(!self.running.is_empty() || !self.next.is_empty());
+        self.aborts += u32::from(self.is_requested());
     }
 
     /// Records that a checkpoint of changes has committed.
@@ -86,33 +83,14 @@ impl CheckpointScheduler {
         self.defragmentations.next.push(waiter);
     }
 
-    /// Begins a defragmentation without a request, if dictionaries may hold samples of compacted values and the budget
-    /// allows it. It waits until the compacted records are deleted, so that their deletion keeps its pace.
-    pub(super) fn erase_if_due(&mut self, node: &Node, state: &State, facts: CheckpointFacts, now: Duration) {
-        let compact_revision = self.store.root().fields().compact_revision;
-        self.defragmentations.erasure.start(compact_revision, now);
-        let is_possible = self.store.dictionary_usage().bytes > 0
-            && matches!(self.phase, Phase::Idle)
-            && !self.is_defragmenting()
-            && self.defragmentations.next.is_empty()
-            && facts.pressure == StorageSpaceShortage::None
-            && !facts.is_replaying
-            && !self.has_removed(state)
-            && state.compaction_target().is_none();
-        let erasure = &mut self.defragmentations.erasure;
-        if is_possible
-            && erasure.begin_if_due(
-                compact_revision,
-                self.store.size_in_use(),
-                voter_rank(node),
-                facts.is_busy,
-                now,
-            )
-        {
-            self.defragmentations.compact_revision = compact_revision;
-            self.defragmentations.stage = Stage::Stepping;
-            self.recent_commits.release();
-        }
+    /// Whether the next step goes before the next checkpoint.
+    pub(super) fn is_step_due(&self, now: Duration) -> bool {
+        self.defragmentations.stage == Stage::StepDue && self.may_step(now)
+    }
+
+    /// The steps that nobody waits for keep the reclaimer's pace.
+    fn may_step(&self, now: Duration) -> bool {
+        !self.is_failing() && (self.defragmentations.is_requested() || now >= self.reclaimer.paced_until)
     }
 
     /// Whether a defragmentation is running.
@@ -121,7 +99,7 @@ impl CheckpointScheduler {
     }
 
     /// Begins the next step of the defragmentation, if it may run. The store must be idle.
-    pub(super) fn defragment(&mut self, now: Duration, pressure: StorageSpaceShortage) -> CheckpointEvent {
+    pub(super) fn defragment(&mut self, now: Duration) -> CheckpointEvent {
         // No step runs while checkpoints fail, and the requests have no timeout, so they get an error. The
         // defragmentation itself resumes when checkpoints succeed again.
         if self.defragmentations.aborts >= CHECKPOINT_NO_PROGRESS_MAX {
@@ -135,7 +113,7 @@ impl CheckpointScheduler {
             return CheckpointEvent::Defragmented(self.defragmentations.take_waiters().collect(), Err(error));
         }
         let is_stepping = matches!(self.defragmentations.stage, Stage::StepDue | Stage::Stepping);
-        if !is_stepping || self.is_active() || self.is_failing() {
+        if !is_stepping || self.is_active() || !self.may_step(now) {
             return CheckpointEvent::None;
         }
         let began_at = *self.defragmentations.began_at.get_or_insert_with(|| {
@@ -145,10 +123,12 @@ impl CheckpointScheduler {
                 "current-db-size-in-use-bytes" = self.store.size_in_use(),
                 "defragmenting"
             );
+            self.reclaimer.erasure.has_stale_samples = false;
             now
         });
         self.defragmentations.stage = Stage::Stepping;
-        match (self.store).defragment(now.as_millis() as u64, pressure == StorageSpaceShortage::Disk) {
+        self.schedule.began_at = now;
+        match self.store.defragment(now.as_millis() as u64, self.facts.is_disk_full) {
             DefragmentationProgress::Checkpoint => {
                 assert!(
                     matches!(self.phase, Phase::Idle),
@@ -170,8 +150,7 @@ impl CheckpointScheduler {
                     ),
                     Err(error) => tracing::warn!(%error, "failed to defragment"),
                 }
-                let compact_revision = self.defragmentations.compact_revision;
-                (self.defragmentations.erasure).finished(compact_revision, result.is_ok(), now);
+                self.reclaimer.erasure.finished(result.is_ok(), now);
                 self.defragmentations.stage = Stage::Idle;
                 self.defragmentations.began_at = None;
                 CheckpointEvent::Defragmented(std::mem::take(&mut self.defragmentations.running), result)

@@ -5,26 +5,19 @@ use ringd_disk::disk::DiskError;
 use ringd_storage::pages::{DefragmentationError, Root};
 use std::time::Duration;
 
-/// Which kind of space is running out, if any: the backend quota or the disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum StorageSpaceShortage {
-    /// There is enough space.
-    #[default]
-    None,
-    /// The backend quota is running out. Checkpoints shrink the page file as long as it has reclaimable space.
-    Quota,
-    /// Disk space is running out, or the page file is at its size limit. Checkpoints may use the disk space reserve.
-    Disk,
-}
-
 /// What the scheduler needs to know about the rest of the log core in a loop iteration.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct CheckpointFacts {
-    pub pressure: StorageSpaceShortage,
+    /// Whether disk space has run out, or the page file is at its size limit. Checkpoints may then use the reserve.
+    pub is_disk_full: bool,
+    /// Whether the disk is full, NOSPACE is raised, or the data is near the quota.
+    pub is_space_short: bool,
+    /// The growth of the data that makes a flush due, because only a checkpoint shows its compressed size.
+    pub growth_max: Option<u64>,
+    /// The value for `Notes::short_compactions`.
+    pub short_compactions: u8,
     /// Whether no entry is partly applied.
     pub is_apply_idle: bool,
-    /// Whether the writes take at least half of what a member is expected to do.
-    pub is_busy: bool,
     /// Whether startup is still replaying the WAL.
     pub is_replaying: bool,
     /// Whether checkpoints are to run even without changes, to replace the older meta page.

@@ -1,6 +1,7 @@
 //! The parts of a checkpoint that another thread can do: compressing its values, and building their pages.
 
-use super::{CheckpointScheduler, StorageSpaceShortage};
+use super::CheckpointScheduler;
+use crate::counters::CheckpointReason;
 use ringd_flow::BackgroundBudget;
 use ringd_storage::pages::{BuiltPages, CompressedValues, CompressionJob, FatalStoreError, PageBuildJob};
 
@@ -69,11 +70,14 @@ impl CheckpointScheduler {
         if self.backlog.dirty.bytes >= self.bounds.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters {
             return CheckpointPace::Urgent;
         }
-        let is_awaited = self.demand.was_awaited
+        let is_awaited = self.schedule.reason == CheckpointReason::Request
             || self.demand.is_wanted
-            || self.demand.pressure != StorageSpaceShortage::None
+            || self.facts.is_space_short
+            || self
+                .headroom
+                .is_outgrown_by(self.unstored().bytes, self.unstored().growth)
             || self.deletions.is_behind()
-            || self.is_defragmenting();
+            || self.defragmentations.is_requested();
         let may_pause = !is_awaited && self.backlog.dirty.bytes < self.bounds.checkpoint_at / 2;
         let pause_percent = if may_pause {
             CHECKPOINT_SPREAD_FACTOR * background.load_percent()

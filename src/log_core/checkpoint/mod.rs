@@ -35,8 +35,9 @@
 //!                      +------------- Aborted <- Reclaiming <- ReclaimDue
 //! ```
 //!
-//! 1. **Idle.** A checkpoint becomes due by bytes, by time, by a request, by a compaction's queued deletions, or
-//!    because space is short. The number of entries is no trigger: ringd ignores `--snapshot-count`.
+//! 1. **Idle.** `schedule::next_work` says why the next checkpoint begins. A *flush* is due by a request, by bytes or
+//!    by age. Otherwise the *reclaimer* may pay a debt: compacted records, an old format, spare space or stale samples.
+//!    The number of entries is no reason: ringd ignores `--snapshot-count`.
 //! 2. **Preparing.** The cut waits for its commit index to be durable, and for the compression of its large values.
 //! 3. **Storing.** The page store writes the pages, syncs, and writes the meta page. After the commit, `conclude`
 //!    publishes the new root, trims the event window, writes a snapshot record and releases the WAL, in that order.
@@ -49,15 +50,14 @@
 //! # Files
 //!
 //! * `phase` defines the phases, and `interface` the facts and the events that the scheduler exchanges with its owner.
-//! * `schedule` decides when a checkpoint is due, and `spread` paces those that delete a compaction's records.
-//! * `idle` runs the empty checkpoints that finish freeing space after the last write.
+//! * `schedule` decides when a checkpoint is due, and `reclaimer` has the debts, their pace and their back-off.
 //! * `run` takes a checkpoint from its cut to its commit, `retry` handles an abort, and `release` follows a commit.
-//! * `cut` decides which records are written and deleted. `conf_state` encodes the membership for the meta page.
+//! * `cut` decides which records are written and deleted. `conf_state` encodes the membership and the notes.
 //! * `compression` prepares the values, and `jobs` is the work for the checkpoint thread.
 //! * `retention` decides which entries stay for lagging followers, and `copies` which pages for a copy of the file.
 //! * `readers` decides how much space slow readers may take.
 //! * `backpressure` bounds the changes in memory, `bounds` has the limits, and `usage` the sizes on disk.
-//! * `defragment` serves the requests for a defragmentation, and `erasure` decides when one runs unasked.
+//! * `defragment` runs a defragmentation, for a request or to erase stale samples.
 //! * `control` lets a test hold checkpoints, and wait for them.
 //!
 //! Other layers have the rest. `pages::store::checkpoint` builds and writes the pages, since it owns the file's format.
@@ -68,9 +68,9 @@
 //!
 //! In `log_core::core::tests`: `rules` (rules 6 and 8), `memory` (triggers and backpressure), `full_disk`,
 //! `full_disk_recovery` and `space` (aborts), `headroom` and `cluster::snapshots` (retention), `compaction`
-//! (deletions), `checkpoint_jobs`, `defragment` and `cluster::checkpoints` (staggering). Of these, only `headroom` sets
-//! `Options::disk` as the server does. `tests/blackbox/member/disk_use.rs` checks the WAL that a single member retains.
-//! The simulations in `tests/sim` crash members during checkpoints.
+//! (deletions), `idle` (the reclaimer), `checkpoint_jobs`, `defragment` and `cluster::checkpoints` (staggering). Of
+//! these, only `headroom` sets `Options::disk` as the server does. `tests/blackbox/member/disk_use.rs` checks the WAL
+//! that a single member retains. The simulations in `tests/sim` crash members during checkpoints.
 
 mod backpressure;
 mod bounds;
@@ -81,38 +81,35 @@ mod control;
 mod copies;
 pub(crate) mod cut;
 mod defragment;
-mod erasure;
-mod idle;
 mod interface;
 mod jobs;
 mod phase;
 mod readers;
+mod reclaimer;
 mod release;
 mod retention;
 mod retry;
 mod run;
 pub(crate) mod schedule;
-mod spread;
 mod usage;
 
-pub(crate) use interface::{CheckpointEvent, CheckpointFacts, StorageSpaceShortage};
+pub(crate) use interface::{CheckpointEvent, CheckpointFacts};
 pub use jobs::{CheckpointJob, CheckpointJobResult, CheckpointPace};
+pub(crate) use reclaimer::Erasure;
 pub(crate) use run::log_warnings;
 pub(crate) use usage::tombstone_bytes;
 
 use crate::mailbox::replies::Waiter;
 use crate::options::Options;
 use crate::space::headroom::Headroom;
-use crate::space::shrink::BackgroundShrink;
 use backpressure::Backlog;
 use bounds::Bounds;
 use compression::CheckpointCompression;
 use copies::RecentCommits;
 use cut::PendingCompactionDeletes;
 use defragment::Defragmentations;
-use idle::IdleWork;
 use phase::Phase;
-use readers::ReaderSpace;
+use reclaimer::Reclaimer;
 use retention::LogRetention;
 use retry::Failures;
 use ringd_disk::disk::DiskCompletion;
@@ -129,7 +126,9 @@ pub(crate) struct CheckpointScheduler {
     bounds: Bounds,
     backlog: Backlog,
     demand: Demand,
+    facts: CheckpointFacts,
     schedule: Schedule,
+    reclaimer: Reclaimer,
     /// `None` unless the latest checkpoint of changes has aborted.
     failures: Option<Failures>,
     deletions: PendingCompactionDeletes,
@@ -137,10 +136,9 @@ pub(crate) struct CheckpointScheduler {
     defragmentations: Defragmentations,
     retention: LogRetention,
     recent_commits: RecentCommits,
-    readers: ReaderSpace,
+    /// The bytes of writes that the volumes' free space could hold when it was last measured.
+    free_write_bytes: Option<u64>,
     headroom: Headroom,
-    background_shrink: BackgroundShrink,
-    idle: IdleWork,
     /// Whether a cut that has not committed has records that a compaction removed.
     is_storing_removals: bool,
 }
@@ -150,11 +148,13 @@ impl CheckpointScheduler {
     pub(super) fn new(store: PageStore, removed: RemovedRecords, options: &Options) -> CheckpointScheduler {
         CheckpointScheduler {
             headroom: Headroom::new(options.disk, &store),
+            reclaimer: Reclaimer::new(&store, options),
             store,
             phase: Phase::Idle,
             bounds: Bounds::new(options),
             backlog: Backlog::default(),
             demand: Demand::default(),
+            facts: CheckpointFacts::default(),
             schedule: Schedule::new(),
             failures: None,
             deletions: PendingCompactionDeletes::new(removed),
@@ -162,9 +162,7 @@ impl CheckpointScheduler {
             defragmentations: Defragmentations::default(),
             retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max(), options.disk),
             recent_commits: RecentCommits::default(),
-            readers: ReaderSpace::default(),
-            background_shrink: BackgroundShrink::default(),
-            idle: IdleWork::default(),
+            free_write_bytes: None,
             is_storing_removals: false,
         }
     }
@@ -203,7 +201,7 @@ impl CheckpointScheduler {
 
     /// Requests an early checkpoint of any uncheckpointed changes, which frees their memory.
     pub(super) fn request_checkpoint(&mut self, state: &State) {
-        self.demand.is_wanted |= !self.covers(state);
+        self.demand.is_wanted |= self.has_changes(state);
     }
 
     /// See [`PageStore::raise_wal_version`].
@@ -221,7 +219,37 @@ impl CheckpointScheduler {
         self.store.root().fields().applied_index >= state.applied_index()
     }
 
-    /// Whether it also knows every record that compactions have removed. Removal advances without entries.
+    /// Whether a checkpoint would store an entry, or delete a record.
+    fn has_changes(&self, state: &State) -> bool {
+        !self.covers(state) || self.has_removed(state)
+    }
+
+    /// Whether the page file still holds records that a compaction removed.
+    pub(super) fn has_removed(&self, state: &State) -> bool {
+        self.deletions.queued() > 0 || state.has_removed()
+    }
+
+    /// Whether a compaction has yet to free all that it will, in memory or in the page file.
+    pub(super) fn is_compacting(&self, state: &State) -> bool {
+        state.compaction_target().is_some() || self.has_removed(state) || self.is_storing_removals
+    }
+
+    /// See [`CheckpointFacts::is_space_short`].
+    pub(super) fn is_space_short(&self) -> bool {
+        self.facts.is_space_short
+    }
+
+    /// Keeps the time of the last erasure across a snapshot installation.
+    pub(super) fn inherit(&mut self, previous: &Erasure) {
+        self.reclaimer.erasure.erased_at = previous.erased_at;
+    }
+
+    pub(super) fn erasure(&self) -> Erasure {
+        self.reclaimer.erasure
+    }
+
+    /// Whether the last durable checkpoint also knows every record that compactions have removed. Removal advances
+    /// without entries.
     pub(super) fn is_current(&self, state: &State) -> bool {
         self.covers(state) && !state.has_removed() && !self.is_storing_removals
     }

@@ -16,11 +16,7 @@ pub(super) enum Phase {
     /// The cut waits for its commit index to be durable in the WAL, and for the compression of its values.
     Preparing(Cut, Preparation),
     /// The page store writes the cut.
-    Storing {
-        cut: Cut,
-        began_at: Duration,
-        meta_write: MetaWrite,
-    },
+    Storing { cut: Cut, meta_write: MetaWrite },
     /// The checkpoint of these changes has aborted. The next cut includes them.
     Aborted(CheckpointChanges),
     /// Like `Aborted`, but a checkpoint that only frees space goes before the next cut.
@@ -48,8 +44,6 @@ pub(super) struct Preparation {
     pub membership: Bytes,
     /// The bytes of tombstones that deleting all keys would add to the page file.
     pub tombstone_bytes: usize,
-    /// The bytes of old values that the checkpoint may migrate to the compressed format.
-    pub migration_bytes: usize,
     /// Tells which stored records a later compaction will delete.
     pub is_superseded: IsSuperseded,
     /// The WAL sync ticket that completes once the cut's commit index is durable.

@@ -1,6 +1,6 @@
 //! Frees what a durable checkpoint has made unnecessary: events in memory, and entries of the raft log.
 
-use super::interface::{CommittedCheckpoint, StorageSpaceShortage};
+use super::interface::CommittedCheckpoint;
 use super::{CheckpointScheduler, conf_state};
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
@@ -20,7 +20,6 @@ impl CheckpointScheduler {
         views: Option<&mut ViewPublisher>,
         replica: &mut Replica,
         state: &mut State,
-        pressure: StorageSpaceShortage,
         now: Duration,
     ) -> Result<(), FatalError> {
         let root = &committed.root;
@@ -47,15 +46,13 @@ impl CheckpointScheduler {
         })?;
         self.demand.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
-        let is_full = pressure == StorageSpaceShortage::Disk;
-        let spare_bytes = (!is_full).then(|| self.spare_disk_bytes());
+        let spare_bytes = (!self.facts.is_disk_full).then(|| self.spare_disk_bytes());
         let mut retained = self
             .retention
             .retained_after(position.index, stored_bytes, spare_bytes, replica, now);
         // A follower is expected to lag no further than a watcher. Older entries are read back from the WAL.
         retained.bytes_max = retained.bytes_max.min(self.bounds.window_bytes.max(WINDOW_BYTES_MIN));
-        self.idle.checked_at = now;
-        self.idle.retained_after = Some(retained.on_disk_after);
+        self.reclaimer.retained_after = Some(retained.on_disk_after);
         replica.checkpointed(position, conf_state, retained);
         // Recovery may have to fall back to the older of the two meta pages (safety rule 6).
         let needed_after = self.store.log_needed_after();

@@ -1,12 +1,12 @@
 //! Handles a checkpoint that has aborted: keeps its changes, frees what space it can, and delays the retry.
 //!
-//! An abort only sets the earliest time of the retry, `Schedule::retry_at`; `is_due` in `schedule` must still find a
-//! trigger. A checkpoint that only frees space does not wait for that time, and its commit shortens the pause. Only a
+//! An abort only sets the earliest time of the retry, `Schedule::retry_at`; `schedule::next_work` must still find a
+//! reason. A checkpoint that only frees space does not wait for that time, and its commit shortens the pause. Only a
 //! commit of changes resets the count of failures, which decides both the pause and whether tombstones are omitted.
 //!
 //! On [`CheckpointEvent::NoSpace`], `log_core::storage` purges the WAL that is retained for followers, and
-//! `log_core::space` refuses writes until [`CheckpointScheduler::has_space`] holds. Meanwhile the shortage is
-//! `StorageSpaceShortage::Disk`, which is a trigger and lets the retry use the reserve.
+//! `log_core::space` refuses writes until [`CheckpointScheduler::has_space`] holds. Meanwhile the disk counts as full,
+//! which is a debt of the reclaimer and lets the retry use the reserve.
 
 use super::CheckpointScheduler;
 use super::interface::CheckpointEvent;

@@ -1,14 +1,13 @@
 //! Takes a checkpoint from its cut to its commit.
 
 use super::CheckpointScheduler;
-use super::compression::migration_step_bytes;
-use super::conf_state;
+use super::conf_state::{self, Notes};
 use super::cut::is_superseded;
-use super::interface::{CheckpointEvent, CheckpointFacts, CommittedCheckpoint, StorageSpaceShortage};
+use super::interface::{CheckpointEvent, CheckpointFacts, CommittedCheckpoint};
 use super::phase::{Cut, MetaWrite, Phase, Preparation};
-use super::spread::DeletionProgress;
 use super::usage::tombstone_bytes;
 use crate::consensus::replica::Replica;
+use crate::counters::CheckpointReason;
 use ringd_disk::disk::Disk;
 use ringd_flow::BackgroundBudget;
 use ringd_state_machine::state::State;
@@ -18,44 +17,58 @@ use std::time::Duration;
 
 /// From this load on, free pages stay in the page file, because new records will soon fill them.
 const KEEP_FREE_PAGES_LOAD_PERCENT: u32 = 12;
+/// Deletions pack values tightly once the used pages exceed the data by a third and this many bytes. With the pages
+/// that the last commits hold, the file then stays within one and a half times the data.
+const LOOSE_BYTES_MIN: u64 = 2 << 20;
 
 impl CheckpointScheduler {
-    /// Captures the changes for a checkpoint if one is due.
-    pub(crate) fn cut_if_due<D: Disk>(
+    /// Captures the changes for a checkpoint if one is due, and returns why.
+    pub(crate) fn cut_if_due(
         &mut self,
-        disk: &mut D,
         replica: &mut Replica,
         state: &mut State,
         facts: CheckpointFacts,
+        background: &BackgroundBudget,
         now: Duration,
-    ) {
+    ) -> Option<CheckpointReason> {
+        self.facts = facts;
         self.demand.is_wanted |= replica.node_ref().take_snapshot_wanted();
-        self.demand.pressure = facts.pressure;
-        self.note_compaction(state);
+        self.recent_commits.expire(now);
+        self.plan_wakeup(state, now);
         #[cfg(any(test, feature = "testing"))]
         if self.demand.is_held && !self.is_requested() {
-            return self.plan_wakeup(state, now);
+            return None;
         }
-        self.resume_if_idle(replica, state, facts, now);
-        self.erase_if_due(replica.node_ref(), state, facts, now);
-        if facts.is_apply_idle && self.is_due(now, state, facts) {
-            if self.is_routine(now, state, facts) {
-                self.recent_commits
-                    .hold(self.store.root(), self.store.size_in_use(), now);
-            } else {
-                self.recent_commits.release();
-            }
-            self.stagger(replica.node_ref(), now);
-            self.demand.was_awaited = std::mem::take(&mut self.demand.is_wanted) || self.headroom_needs_checkpoint();
-            self.cut(replica, state);
-            replica.pump(disk, now);
+        let is_idle = matches!(self.phase, Phase::Idle | Phase::Aborted(_)) && self.store.is_idle();
+        if !is_idle || !facts.is_apply_idle || now < self.schedule.retry_at || self.is_step_due(now) {
+            return None;
         }
-        self.plan_wakeup(state, now);
+        self.measure_spare_space(replica, state, background.load_percent() == 0, now);
+        let reason = self.due_work(replica.node_ref(), state, now)?;
+        self.schedule.reason = reason;
+        let frees_space = self.has_removed(state) || self.is_defragmenting() || facts.is_disk_full;
+        if reason == CheckpointReason::Age && self.is_load_light() && !frees_space {
+            self.recent_commits
+                .hold(self.store.root(), self.store.size_in_use(), now);
+        } else {
+            self.recent_commits.release();
+        }
+        if reason == CheckpointReason::Samples {
+            self.defragmentations.begin_unrequested();
+            return Some(reason);
+        }
+        if reason == CheckpointReason::Space {
+            self.reclaimer.begin_freeing();
+        }
+        self.plan_next(reason, replica.node_ref(), state, now);
+        self.demand.is_wanted = false;
+        self.cut(replica, state);
+        Some(reason)
     }
 
     /// Captures the changes for a checkpoint that the caller waits for, so that it is written without pauses.
     pub(crate) fn cut_awaited(&mut self, replica: &mut Replica, state: &mut State) {
-        self.demand.was_awaited = true;
+        self.schedule.reason = CheckpointReason::Request;
         self.cut(replica, state);
     }
 
@@ -63,7 +76,11 @@ impl CheckpointScheduler {
     fn cut(&mut self, replica: &mut Replica, state: &mut State) {
         assert!(!self.is_active(), "one checkpoint at a time");
         let ticket = replica.save_commit();
-        let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
+        let notes = Notes {
+            short_compactions: self.facts.short_compactions,
+            erased_at: self.reclaimer.erasure.erased_at.as_secs(),
+        };
+        let membership = conf_state::encode_with_notes(replica.node_ref().conf_state(), replica.identity(), notes);
         let mut changes = state.take_changes();
         assert!(
             changes.applied_index <= replica.node_ref().commit_index(),
@@ -83,11 +100,9 @@ impl CheckpointScheduler {
         self.is_storing_removals |= !changes.removed.is_empty();
         self.defragmentations.cut(changes.compact_revision);
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
-        let quota_left = self.bounds.quota_bytes.saturating_sub(self.charged_size());
         let preparation = Preparation {
             membership,
             tombstone_bytes: tombstone_bytes(state),
-            migration_bytes: migration_step_bytes(quota_left),
             is_superseded: is_superseded(state),
             ticket,
         };
@@ -105,18 +120,17 @@ impl CheckpointScheduler {
         disk: &mut dyn Disk,
         durable: AppendDurabilityTicket,
         now: Duration,
-        facts: CheckpointFacts,
         background: &BackgroundBudget,
     ) -> Result<CheckpointEvent, FatalStoreError> {
         log_warnings(&mut self.store);
-        self.store.set_wal_waiting(facts.is_wal_waiting);
+        self.store.set_wal_waiting(self.facts.is_wal_waiting);
         if self.store.is_idle() {
             match &self.phase {
                 Phase::Preparing(_, preparation) if preparation.ticket <= durable && self.compression.is_ready() => {
-                    self.begin(now, facts, background)
+                    self.begin(now, background)
                 }
                 Phase::ReclaimDue(_) => self.begin_reclaim(now),
-                _ => return Ok(self.defragment(now, facts.pressure)),
+                _ => return Ok(self.defragment(now)),
             }
         }
         // The next checkpoint is due before this one has finished.
@@ -143,11 +157,10 @@ impl CheckpointScheduler {
     }
 
     /// Hands the prepared cut to the page store.
-    fn begin(&mut self, now: Duration, facts: CheckpointFacts, background: &BackgroundBudget) {
+    fn begin(&mut self, now: Duration, background: &BackgroundBudget) {
         let Phase::Preparing(mut cut, preparation) = std::mem::take(&mut self.phase) else {
             unreachable!("no changes were captured")
         };
-        self.track_reclaimed_space(facts.pressure);
         let stored = self.store.root().fields();
         let changes = &mut cut.changes;
         assert!(
@@ -159,25 +172,22 @@ impl CheckpointScheduler {
             "rule 7: the stored revision would go back"
         );
         let omit_tombstones = self.omits_tombstones();
-        let is_disk_full = facts.pressure == StorageSpaceShortage::Disk;
+        let is_disk_full = self.facts.is_disk_full;
         let mut input = (self.deletions).cut(changes, preparation.membership, stored, omit_tombstones, is_disk_full);
-        let migration_bytes = if self.migrates(facts) {
-            preparation.migration_bytes
-        } else {
-            0
-        };
-        self.compression.begin(&mut input, migration_bytes);
+        // The compression may have sampled the values that are never written.
+        self.reclaimer.erasure.has_stale_samples |= !changes.removed.is_empty();
+        self.compression.begin(&mut input, self.migrates());
         input.now_ms = now.as_millis() as u64;
-        input.keeps_free_pages =
-            background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT && !self.headroom.is_releasing();
-        // Both save copies at the cost of space.
-        if facts.pressure == StorageSpaceShortage::None {
-            input.is_superseded = Some(preparation.is_superseded);
-            input.defers_relocation = input.keeps_free_pages && !self.background_shrink.is_active();
+        input.keeps_free_pages = background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT;
+        // Deferring moves and keeping superseded values both save copies at the cost of space.
+        if !is_disk_full {
+            input.defers_relocation = input.keeps_free_pages;
+            input.packs_tightly = self.store.size_in_use() > self.store.totals.stored_bytes / 3 * 4 + LOOSE_BYTES_MIN;
+            input.is_superseded = (!input.packs_tightly).then_some(preparation.is_superseded);
         }
+        self.schedule.began_at = now;
         self.phase = Phase::Storing {
             cut,
-            began_at: now,
             meta_write: MetaWrite::default(),
         };
         self.end_readers(self.spare_disk_bytes(), now);
@@ -195,14 +205,16 @@ impl CheckpointScheduler {
         background: &BackgroundBudget,
         now: Duration,
     ) -> CommittedCheckpoint {
+        let is_paced = match self.phase {
+            Phase::Storing { .. } => !self.schedule.reason.is_flush(),
+            Phase::Defragmenting(_) => !self.defragmentations.is_requested(),
+            _ => false,
+        };
+        let took = is_paced.then(|| now.saturating_sub(self.schedule.began_at));
+        self.reclaimer.committed(took, background, now);
+        self.reclaimer.erasure.has_stale_samples |= commit.has_deleted_large_value;
         let meta_write = match std::mem::take(&mut self.phase) {
-            Phase::Storing {
-                cut,
-                began_at,
-                meta_write,
-            } => {
-                return self.stored(cut, commit, began_at, meta_write, background, now);
-            }
+            Phase::Storing { cut, meta_write } => return self.stored(cut, commit, meta_write, now),
             Phase::Reclaiming { aborted, meta_write } => {
                 self.reclaimed(aborted, &commit, now);
                 meta_write
@@ -224,38 +236,20 @@ impl CheckpointScheduler {
         &mut self,
         cut: Cut,
         commit: DurableCheckpoint,
-        began_at: Duration,
         meta_write: MetaWrite,
-        background: &BackgroundBudget,
         now: Duration,
     ) -> CommittedCheckpoint {
-        let Cut { changes, size, waiters } = cut;
+        let Cut { changes, waiters, .. } = cut;
         let stored_index = commit.root.fields().applied_index;
         assert_eq!(stored_index, changes.applied_index, "rule 7: another cut was stored");
-        let compact_revision = changes.compact_revision;
-        drop(changes);
-        let took = now.saturating_sub(began_at);
-        self.pace(background, size.bytes, took, meta_write.took(now), now);
-        (self.background_shrink).committed(self.store.size(), self.store.size_in_use());
-        if self.compression.committed() {
-            self.background_shrink.start();
-        }
-        let queued = self.deletions.queued();
+        self.schedule.last_at = now;
+        self.schedule.commit_time = meta_write.took(now);
+        self.compression.committed();
         self.deletions.committed(&commit.remaining_deletes);
         self.defragmentations.committed(&self.deletions);
         self.is_storing_removals = false;
         self.failures = None;
         self.end_readers(self.spare_disk_bytes(), now);
-        let left = self.deletions.queued();
-        let progress = DeletionProgress {
-            compact_revision,
-            deleted: queued.saturating_sub(left),
-            left,
-            took,
-        };
-        self.schedule
-            .deletion_spread
-            .on_commit(progress, background.load_percent(), now);
         CommittedCheckpoint {
             root: commit.root,
             waiters,

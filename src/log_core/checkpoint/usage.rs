@@ -2,14 +2,11 @@
 
 use super::CheckpointScheduler;
 use super::phase::Phase;
-use crate::limits::CHECKPOINT_QUOTA_MARGIN;
 use crate::limits::pages::{PADDING_FACTOR, RESERVE_TOMBSTONES_BYTES_MAX};
-use ringd_injected_bugs::is_injected;
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::quota::LEASE_BYTES;
-use std::time::Duration;
 
 /// The bytes reserved for a tombstone in a leaf page, in addition to its key.
 const TOMBSTONE_OVERHEAD_BYTES: usize = 48;
@@ -20,32 +17,9 @@ impl CheckpointScheduler {
         self.store.size() + self.unstored().growth
     }
 
-    /// The bytes that the writes since the last cut add, if a checkpoint is running, or is due in order to free
-    /// quota. Otherwise it is 0.
-    pub(crate) fn growth_beside_checkpoint(&self, state: &State) -> u64 {
-        let quota = self.bounds.quota_bytes;
-        let is_due = || self.size() >= quota - quota / CHECKPOINT_QUOTA_MARGIN && self.is_reclaiming_space(state);
-        if !self.is_failing() && (self.is_active() || is_due()) {
-            self.backlog.dirty.growth
-        } else {
-            0
-        }
-    }
-
-    /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less, and what
-    /// slow readers have added.
-    pub(crate) fn charged_size(&self) -> u64 {
-        /// Up to this size, a page file consists mostly of nearly empty pages, and etcd's are half as large.
-        const SPARSE_BYTES_MAX: u64 = 128 << 10;
-        let stored = self.store.size();
-        let empty = if stored <= SPARSE_BYTES_MAX { stored / 2 } else { 0 };
-        let added_by_readers = if is_injected!(OverstatesReaders) {
-            stored.saturating_sub(self.store.size_in_use())
-        } else {
-            self.added_by_readers()
-        };
-        self.size()
-            .saturating_sub(self.store.totals.padding_bytes.max(empty) + added_by_readers)
+    /// The bytes that the changes which await a checkpoint add to the data, before their compression.
+    pub(crate) fn unstored_growth(&self) -> u64 {
+        self.unstored().growth
     }
 
     /// An estimate of the length of a snapshot in etcd's format, which errs on the high side. Compacted records count
@@ -78,20 +52,20 @@ impl CheckpointScheduler {
     }
 
     /// Preallocates disk space for the uncheckpointed changes and `proposed_bytes` more.
-    pub(crate) fn update_headroom(&mut self, proposed_bytes: usize, now: Duration) {
-        let bytes = self.unstored().growth + proposed_bytes as u64;
-        self.headroom.update(&mut self.store, bytes, now);
+    pub(crate) fn update_headroom(&mut self, proposed_bytes: u64) {
+        let bytes = self.unstored().growth + proposed_bytes;
+        self.headroom.update(&mut self.store, bytes);
     }
 
     /// Whether new writes must wait until disk space is preallocated or a checkpoint commits. While checkpoints fail,
     /// no write waits: deletions must pass, and puts get an error.
-    pub(crate) fn lacks_headroom(&self, proposed_bytes: usize) -> bool {
-        !self.is_failing() && !self.headroom.covers(self.unstored().growth + proposed_bytes as u64)
+    pub(crate) fn lacks_headroom(&self, proposed_bytes: u64) -> bool {
+        !self.is_failing() && !self.headroom.covers(self.unstored().growth + proposed_bytes)
     }
 
-    /// Whether the uncheckpointed changes and `bytes` more could be stored on a full disk without the reserve.
-    pub(crate) fn fits_beside_reserve(&self, bytes: u64) -> bool {
-        PADDING_FACTOR * (self.unstored().growth + bytes) < self.store.spare_bytes()
+    /// The bytes of further writes that could be stored on a full disk without the reserve.
+    pub(crate) fn bytes_beside_reserve(&self) -> u64 {
+        (self.store.spare_bytes() / PADDING_FACTOR).saturating_sub(self.unstored().growth)
     }
 
     /// Whether space is available again after a checkpoint ran out of it: a later one is durable, and the next does not

@@ -119,12 +119,15 @@ impl LogCore {
                     None => (self.storage.decode(&entry)?, entry.data.len()),
                 };
                 self.storage.publish_before(&mut self.cx, &request, now);
-                self.begin_request(DecodedEntry {
-                    position,
-                    request,
-                    length,
-                    waiter,
-                })?;
+                self.begin_request(
+                    DecodedEntry {
+                        position,
+                        request,
+                        length,
+                        waiter,
+                    },
+                    now,
+                )?;
                 Ok(true)
             }
             EntryType::EntryConfChange => {
@@ -138,7 +141,7 @@ impl LogCore {
         }
     }
 
-    fn begin_request(&mut self, mut entry: DecodedEntry) -> Result<(), FatalError> {
+    fn begin_request(&mut self, mut entry: DecodedEntry, now: Duration) -> Result<(), FatalError> {
         let is_own_alarm = self.requests.claim(&mut entry);
         if let Some(set) = &entry.request.cluster_version_set
             && let Some(problem) = version::invalid_downgrade_error(&set.ver)
@@ -152,7 +155,7 @@ impl LogCore {
                 .on_founding_entry(founding, entry.position.index, members);
             self.cx.publish_standing();
         }
-        self.storage.begin_request(&self.cx, entry, is_own_alarm);
+        self.storage.begin_request(&self.cx, entry, is_own_alarm, now);
         Ok(())
     }
 
@@ -168,8 +171,8 @@ impl LogCore {
         }
         let cx = &mut self.cx;
         cx.counters.applied(&entry.request, &outcome);
-        if self.storage.is_filled_by(cx, &entry, &outcome, now) {
-            self.requests.raise_nospace(cx, now);
+        if let Some(alarm) = self.storage.check_space(cx, &entry, &outcome, now) {
+            self.requests.propose_internal(alarm, now);
         }
         self.storage.finish_request(cx, entry, outcome);
     }

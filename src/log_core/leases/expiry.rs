@@ -31,10 +31,11 @@ impl Leases {
         }
     }
 
-    /// Revokes leases that expired while leadership was confirmed, and proposes lease checkpoints that are due.
+    /// Revokes leases that expired while leadership was confirmed, and proposes lease checkpoints that are due. One
+    /// revocation may delete `keys_max` keys.
     pub(crate) fn expire(
         &mut self,
-        state: &mut State,
+        (state, keys_max): (&mut State, usize),
         reads: &mut ReadIndexRounds,
         node: &Node,
         proposals: &mut Proposals,
@@ -61,6 +62,17 @@ impl Leases {
                 has_expired(state, id, led_until),
                 "a lease expires only at a time for which a quorum has confirmed the leader (safety rule 20)"
             );
+            let keys = state.lessor().key_count(id);
+            if keys > keys_max {
+                tracing::warn!(
+                    "lease-id" = format_args!("{id:016x}"),
+                    keys,
+                    "keeping an expired lease, because deleting its keys at once would exceed the memory limit; \
+                     delete them in parts"
+                );
+                state.keep_expired_lease(id, led_until);
+                continue;
+            }
             self.revocations_due += LEASE_REVOKE_SPACING;
             // The revocation is made in root's name, because etcd members would otherwise keep the lease's keys.
             let header = state.accounts().permissions().map(|permissions| RequestHeader {

@@ -109,10 +109,8 @@ pub(crate) const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
 pub(crate) const CHECKPOINT_REMOVED_MAX: usize = 10_000;
 /// Records that one checkpoint deletes, in addition to twice as many as it has new revisions.
 pub(crate) const CHECKPOINT_DELETES_MAX: usize = 64 << 10;
-/// The longest interval between compactions over which their deletions are spread. It is that of Kubernetes.
-pub(crate) const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// When the database size is within 1/N of the backend quota, checkpoints are run to reclaim space.
-pub(crate) const CHECKPOINT_QUOTA_MARGIN: u64 = 8;
+/// The quota, the index or the disk is near its limit once less than 1/N of that is left.
+pub(crate) const SPACE_MARGIN_PART: u64 = 8;
 /// After this many consecutive checkpoints that reclaim no disk space, further ones are not expected to reclaim any.
 pub(crate) const CHECKPOINT_NO_PROGRESS_MAX: u32 = 5;
 /// Bytes of entries applied but not checkpointed at which apply pauses. A small memory budget lowers it.
@@ -213,7 +211,7 @@ pub(crate) const ESTIMATED_ENTRY_BYTES_MAX: usize = 64 << 10;
 /// more than the rest of it. The index can exceed its share by that much until the next compaction.
 pub(crate) const KEPT_TOMBSTONES_INDEX_MARGIN: usize = 4;
 // Otherwise they could keep NOSPACE from being disarmed.
-const _: () = assert!((KEPT_TOMBSTONES_INDEX_MARGIN as u64) < CHECKPOINT_QUOTA_MARGIN);
+const _: () = assert!((KEPT_TOMBSTONES_INDEX_MARGIN as u64) < SPACE_MARGIN_PART);
 
 // Limits for the peer transport.
 

@@ -10,16 +10,13 @@ pub(crate) const PADDING_FACTOR: u64 = 2;
 pub(crate) const VOLUME_SEGMENT_PART: u64 = 32;
 /// A checkpoint is due once its entries take 1/N of the WAL's volume.
 pub(crate) const VOLUME_CHECKPOINT_PART: u64 = 16;
-/// The retained entries take at most 1/N of their volume, and so does the headroom. The headroom is also at most 1/N of
-/// the quota, because the quota counts free pages that end up between used ones.
+/// The retained entries take at most 1/N of their volume, and so does the headroom.
 pub(crate) const VOLUME_SPARE_PART: u64 = 8;
 /// The WAL bytes that may be retained for followers however small the store is.
 pub(crate) const RETAINED_BYTES_MIN: u64 = 16 << 20;
 /// The most WAL bytes that are retained because they are smaller than a snapshot, or for a slow follower. etcd's
 /// default `--max-wals` keeps as much.
 pub(crate) const RETAINED_SPARE_BYTES_MAX: u64 = 256_000_000;
-/// The fewest bytes of entries that count as a burst, after which disk space is given back.
-pub(crate) const BURST_BYTES_MIN: u64 = 8 << 20;
 /// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub(crate) const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
 

@@ -492,7 +492,11 @@ pub struct Status {
     pub applied_index: u64,
     /// The current term.
     pub term: u64,
-    /// Bytes of the data as the quota counts them.
+    /// Bytes of the data and its history, as the quota counts them.
+    pub data_bytes: u64,
+    /// Whether the history may be compacted early.
+    pub is_history_disposable: bool,
+    /// The page file up to its last used page, plus the changes that await a checkpoint.
     pub size: u64,
     /// `size` without the free pages.
     pub size_in_use: u64,
@@ -546,7 +550,7 @@ pub struct Status {
     pub data_differs: bool,
     /// Whether a quorum has other data than this member.
     pub is_outvoted: bool,
-    /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
+    /// Whether a write was refused for the quota while NOSPACE is not raised yet.
     pub is_over_quota: bool,
     /// Whether this member has published its name and client URLs, and caught up since startup.
     pub is_ready: bool,

@@ -31,11 +31,11 @@
 //!    proposal, and remembers the waiter by request ID.
 //! 4. *Applied.* Apply claims the waiter when it reaches the entry. `storage` sends the reply with the batch's view.
 //!
-//! A client's write, urgent or not, can be refused on arrival (`Requests::schedule`) and just before stage 2
-//! (`Requests::propose`, which checks the space). `api::error::dropped` turns the [`RequestDropReason`] into a status.
-//! Three kinds of proposals pass neither function: the member's own, membership changes (`membership::changes`), and
-//! those that a peer forwards (`replication::incoming`). A leader has no waiter for a peer's proposal, and so refuses
-//! such a proposal with an entry that has no effect (`conditions`).
+//! `space::admit` decides on a client's write, urgent or not, when it arrives and again when its turn comes.
+//! `api::error::dropped` turns the [`RequestDropReason`] of a refusal into a status.
+//! Three kinds of proposals do not pass that function: the member's own, membership changes (`membership::changes`),
+//! and those that a peer forwards (`replication::incoming`). A leader has no waiter for a peer's proposal, and so
+//! refuses such a proposal with an entry that has no effect (`conditions`).
 //!
 //! With the cluster feature `failover`, a client's write in stage 3 is *bound* to its term: only the leader of that
 //! term appends the write, and only once. A bound write can be repeated in two ways:
@@ -114,6 +114,7 @@ use crate::requests::contact::LeaderContact;
 use crate::requests::proposals::{ClientProposal, Proposals};
 use crate::requests::read_index::ReadIndexRounds;
 use crate::requests::round_pacer::RoundPacer;
+use crate::space;
 use crate::storage::Storage;
 use raft::eraftpb::Message;
 use ringd_flow::{WatchPressure, WriteScheduler};
@@ -242,11 +243,12 @@ impl Requests {
         let node = cx.replica.node_ref();
         let proposals = &mut self.proposals;
         if is_established {
-            let state = &mut cx.state;
+            let keys_max = space::deletable_keys(&cx.state, &storage.space().memory);
+            let state = (&mut cx.state, keys_max);
             let reads = &mut self.reads;
             self.leases.expire(state, reads, node, proposals, &mut cx.counters, now);
         }
-        storage.propose_due(cx, proposals, is_established, now);
+        storage.propose_due(cx, health, proposals, is_established, now);
         if let Some(alarm) = health.repair_mut().poll_alarm(cx, now) {
             proposals.add_internal(alarm, now);
         }

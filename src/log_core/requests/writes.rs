@@ -1,8 +1,8 @@
 //! Passes clients' writes through flow control, and refuses the proposals that the member has no space for.
 
 use super::Requests;
-use crate::apply::pause;
 use crate::context::LogContext;
+use crate::counters::Refusal;
 use crate::health::Health;
 use crate::limits::ESTIMATED_ENTRY_BYTES_MAX;
 use crate::mailbox::messages::{Reply, RequestDropReason};
@@ -10,13 +10,13 @@ use crate::mailbox::replies::Waiter;
 use crate::requests::conditions;
 use crate::requests::contact::{ContactLoss, RaftFacts};
 use crate::requests::proposals::ClientProposal;
-use crate::space::{self, WriteSpaceVerdict};
+use crate::space::{Admission, InFlight, Write, refusal_for};
 use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
-use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteCost, WriteScheduler};
+use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteScheduler};
 use ringd_injected_bugs::is_injected;
-use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::{State, cost};
 use ringd_state_machine::state_table::Operation;
@@ -37,25 +37,22 @@ impl Requests {
         flow: Option<Flow>,
         now: Duration,
     ) {
-        let flow = match flow {
-            _ if !health.may(cx, Operation::Propose) => {
-                return cx.replies.fail(proposal.waiter, RequestDropReason::Stopping);
-            }
-            _ if is_injected!(RefusesConcurrentWrites) && self.proposals.count() > 0 => {
-                return self.follow(cx, storage, Verdict::Refuse(proposal), now);
-            }
-            None if self.proposals.is_full_for_urgent(proposal.payload.len()) => {
-                return self.follow(cx, storage, Verdict::Refuse(proposal), now);
-            }
-            None => return self.propose(cx, storage, proposal, now),
-            Some(flow) => flow,
-        };
-        if space::is_expanded(proposal.payload.len(), proposal.cost) {
-            storage.expect_large_writes();
+        if !health.may(cx, Operation::Propose) {
+            return cx.replies.fail(proposal.waiter, RequestDropReason::Stopping);
         }
-        let arriving_bytes = proposal.payload.len().max(proposal.cost.stored_bytes);
-        let has_capacity =
-            self.has_proposal_capacity(cx, health, storage) && !self.awaits_segment(cx, storage, arriving_bytes, now);
+        let is_urgent = flow.is_none();
+        let in_flight = self.in_flight(is_urgent.then_some(proposal.payload.len()));
+        let admission = if is_injected!(RefusesConcurrentWrites) && self.proposals.count() > 0 {
+            Admission::Refuse(Refusal::Memory)
+        } else {
+            storage.admit(cx, health, (&proposal, is_urgent), in_flight, now)
+        };
+        let obstacle = match admission {
+            Admission::Wait(reason) => Some(reason),
+            Admission::Admit if is_urgent => return self.proposals.add(proposal),
+            Admission::Admit => None,
+            refusal => return self.follow(cx, storage, Verdict::Admit(proposal), refusal, now),
+        };
         let write = PendingWrite {
             id: (proposal.waiter.core, proposal.waiter.token),
             bytes: proposal.payload.len(),
@@ -64,10 +61,9 @@ impl Requests {
             deadline: self.proposals.client_deadline(&proposal),
             write: proposal,
         };
-        let verdict = self.writes.arrive(flow, write, has_capacity);
-        verdict
-            .into_iter()
-            .for_each(|verdict| self.follow(cx, storage, verdict, now));
+        if let Some(verdict) = self.writes.arrive(flow.unwrap_or_default(), write, obstacle) {
+            self.follow(cx, storage, verdict, admission, now);
+        }
     }
 
     /// Ensures that a client's proposal is not passed to raft from now on.
@@ -118,72 +114,63 @@ impl Requests {
         }
     }
 
-    /// Whether a scheduled write may be proposed. Scheduled writes normally take a quarter of the memory for pending
-    /// proposals, so that even with a small budget flow control has a queue to reorder. Their share rises while the log
-    /// waits for a slow sync, but a quarter of the memory is always left to urgent proposals.
-    fn has_proposal_capacity(&self, cx: &LogContext, health: &Health, storage: &Storage) -> bool {
-        let quarter = storage.checkpoints().memory().pending_max / 4;
-        let limit = (self.writes.silence_bytes() as usize).clamp(quarter, 3 * quarter);
-        self.proposals.bytes() <= limit
-            && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
-            && !self.awaits_headroom(cx, health, storage)
-            && !storage.space().awaits_peers()
-            && !storage.may_be_filled_by(cx, self.writes.in_flight_stored_bytes())
+    /// The writes in flight, as a scheduled write sees them, or an urgent one of `urgent_bytes`.
+    ///
+    /// Scheduled writes normally take a quarter of the memory for pending proposals, so that even with a small budget
+    /// flow control has a queue to reorder. Their share rises while the log waits for a slow sync, but a quarter of the
+    /// memory is always left to urgent proposals.
+    fn in_flight(&self, urgent_bytes: Option<usize>) -> InFlight {
+        let quarter = self.proposals.bytes_max / 4;
+        let share = (self.writes.silence_bytes() as usize).clamp(quarter, 3 * quarter);
+        let fills_share = self.proposals.bytes() > share || self.proposals.count() >= PROPOSALS_PENDING_MAX / 4 * 3;
+        InFlight {
+            entry_bytes: self.proposals.bytes() as u64,
+            stored_bytes: self.writes.in_flight_stored_bytes() as u64,
+            fill_memory: urgent_bytes.map_or(fills_share, |bytes| self.proposals.is_full_for_urgent(bytes)),
+        }
     }
 
-    /// The disk space that the pending proposals need.
-    fn pending_bytes(&self) -> usize {
-        self.proposals.bytes().max(self.writes.in_flight_stored_bytes())
-    }
-
-    /// Whether writes must wait until more of the page file is preallocated, or a checkpoint near the quota has ended.
-    /// A member that bypasses its stalled disk can do neither, so its writes do not wait.
-    fn awaits_headroom(&self, cx: &LogContext, health: &Health, storage: &Storage) -> bool {
-        (storage.checkpoints().lacks_headroom(self.pending_bytes()) || storage.awaits_checkpoint(cx))
-            && health.may(cx, Operation::Checkpoint)
-            && !cx.replica.node_ref().is_disk_stalled()
-    }
-
-    /// Whether writes must wait because the WAL cannot take all of them, and is about to get its next segment.
-    fn awaits_segment(&self, cx: &LogContext, storage: &Storage, arriving_bytes: usize, now: Duration) -> bool {
-        let (_, queued_bytes) = self.writes.queued();
-        storage.awaits_segment(cx, (self.pending_bytes() + arriving_bytes) as u64 + queued_bytes, now)
-    }
-
-    /// Carries out flow control's verdict on a write.
-    fn follow(&mut self, cx: &mut LogContext, storage: &mut Storage, verdict: Verdict<ClientProposal>, now: Duration) {
-        match verdict {
-            Verdict::Admit(proposal) => {
+    /// Proposes or refuses a write that has stopped waiting.
+    fn follow(
+        &mut self,
+        cx: &mut LogContext,
+        storage: &mut Storage,
+        verdict: Verdict<ClientProposal>,
+        admission: Admission,
+        now: Duration,
+    ) {
+        let proposal = match verdict {
+            Verdict::Admit(proposal) => proposal,
+            Verdict::Refuse(proposal) => return cx.replies.fail(proposal.waiter, RequestDropReason::TooManyRequests),
+        };
+        let refusal = match admission {
+            Admission::Admit => {
                 self.proposals.allow_excess(proposal.payload.len());
-                self.propose(cx, storage, proposal, now)
+                return self.proposals.add(proposal);
             }
-            Verdict::Refuse(proposal) => cx.replies.fail(proposal.waiter, RequestDropReason::TooManyRequests),
+            Admission::Wait(reason) => unreachable!("flow control has released a write that waits for {reason:?}"),
+            Admission::Refuse(refusal) => refusal,
+            Admission::Exhausted(lacks) => {
+                if let Some(alarm) = storage.raise_nospace(cx, lacks, now) {
+                    self.proposals.add_internal(alarm, now);
+                }
+                refusal_for(lacks)
+            }
+        };
+        let count = &mut cx.counters.refusals[refusal as usize];
+        *count += 1;
+        if refusal == Refusal::Creation && count.is_power_of_two() {
+            tracing::warn!(
+                refused = *count,
+                "live data is near the backend quota; refusing the writes that create keys until keys are deleted"
+            );
         }
-    }
-
-    /// Proposes a client's request at once, unless the member has no space for it.
-    fn propose(&mut self, cx: &mut LogContext, storage: &mut Storage, proposal: ClientProposal, now: Duration) {
-        if pause::exceeds_memory(
-            &proposal.payload,
-            proposal.cost,
-            &cx.state,
-            &storage.checkpoints().memory(),
-        ) {
-            return cx.replies.fail(proposal.waiter, RequestDropReason::DeletesTooMuch);
-        }
-        let is_backlog_full = storage.checkpoints().is_out_of_space()
-            && cx.replica.node_ref().entry_bytes() > storage.checkpoints().memory().full_disk_admission_max();
-        // Flow control already counts a write that it has admitted.
-        let others = (self.writes.in_flight_stored_bytes()).saturating_sub(proposal.cost.stored_bytes);
-        let pending_bytes = self.proposals.bytes().max(others);
-        let verdict = storage.admit_write(cx, &proposal, pending_bytes, now);
-        if verdict == WriteSpaceVerdict::Exhausted {
-            self.raise_nospace(cx, now);
-        }
-        if verdict != WriteSpaceVerdict::Accepted || is_backlog_full && !space::is_remedy(&proposal.payload) {
-            return cx.replies.fail(proposal.waiter, RequestDropReason::NoSpace);
-        }
-        self.proposals.add(proposal);
+        let reason = match refusal {
+            Refusal::Memory => RequestDropReason::TooManyRequests,
+            Refusal::Deletion => RequestDropReason::DeletesTooMuch,
+            Refusal::Disk | Refusal::Quota | Refusal::Index | Refusal::Creation => RequestDropReason::NoSpace,
+        };
+        cx.replies.fail(proposal.waiter, reason);
     }
 
     /// On a leader: refuses the large writes in a peer's message that the volumes cannot hold. If the peer does not
@@ -198,18 +185,19 @@ impl Requests {
         if message.get_msg_type() != MessageType::MsgPropose || !cx.replica.node_ref().is_leader() {
             return;
         }
-        let mut pending_bytes = self.pending_bytes();
+        let mut pending_bytes = self.in_flight(None).disk_bytes();
         for entry in &mut message.entries {
-            if !storage.volumes_can_hold(cx, entry.data.len(), pending_bytes) {
+            let write = Write {
+                entry_bytes: entry.data.len(),
+                ..Write::default()
+            };
+            let free_bytes = storage.free_bytes_for(cx, &write);
+            if free_bytes.is_some_and(|free| !write.fits_volumes(pending_bytes, free)) {
+                write.log_refusal(free_bytes);
                 conditions::refuse_for_space(entry, takes_refusal(message.from));
             }
-            pending_bytes += entry.data.len();
+            pending_bytes += entry.data.len() as u64;
         }
-    }
-
-    pub(crate) fn raise_nospace(&mut self, cx: &LogContext, now: Duration) {
-        let alarm = space::alarm(AlarmType::Nospace, cx.member_id());
-        self.proposals.add_internal(alarm, now);
     }
 
     pub(crate) fn set_watch_pressure(&mut self, core: usize, pressure: WatchPressure) {
@@ -237,15 +225,28 @@ impl Requests {
         if !cx.is_replaying {
             self.writes.update(signals, now);
             if health.may(cx, Operation::Checkpoint) {
-                storage.update_headroom(self.pending_bytes(), now);
+                storage
+                    .checkpoints_mut()
+                    .update_headroom(self.in_flight(None).disk_bytes());
             }
         }
         self.complete_writes(cx);
-        while self.has_proposal_capacity(cx, health, storage)
-            && !self.awaits_segment(cx, storage, 0, now)
-            && let Some(verdict) = self.writes.poll(|write| estimate_again(write, &cx.state))
-        {
-            self.follow(cx, storage, verdict, now);
+        while self.writes.queued().0 > 0 {
+            let in_flight = self.in_flight(None);
+            let mut admission = Admission::Admit;
+            let verdict = self.writes.poll(|write| {
+                admission = storage.admit(cx, health, (write, false), in_flight, now);
+                if write.cost.is_variable && !matches!(admission, Admission::Wait(_)) {
+                    estimate_again(write, &cx.state);
+                    admission = storage.admit(cx, health, (write, false), in_flight, now);
+                }
+                match admission {
+                    Admission::Wait(reason) => Err(reason),
+                    _ => Ok(write.cost),
+                }
+            });
+            let Some(verdict) = verdict else { return };
+            self.follow(cx, storage, verdict, admission, now);
             // A write that has no space must not hold the window until the next loop iteration.
             self.complete_writes(cx);
         }
@@ -266,10 +267,9 @@ impl Requests {
 }
 
 /// Updates the cost of a write that has waited, unless its entry would take too long to decode.
-fn estimate_again(write: &mut ClientProposal, state: &State) -> WriteCost {
+fn estimate_again(write: &mut ClientProposal, state: &State) {
     let mut request = InternalRaftRequest::default();
     if write.payload.len() <= ESTIMATED_ENTRY_BYTES_MAX && decode_entry(&write.payload, &mut request).is_ok() {
         write.cost = cost::of_entry(&request, state.keys());
     }
-    write.cost
 }

@@ -42,7 +42,7 @@ impl DiskLimits {
             },
             reserve_min: u64::from(RESERVE_PAGES) * PAGE_BYTES as u64,
             reserve_max: u64::from(memory.reserve_pages()) * PAGE_BYTES as u64,
-            headroom_max: data_volume.min(storage.quota_bytes.unwrap_or(u64::MAX)) / VOLUME_SPARE_PART,
+            headroom_max: data_volume / VOLUME_SPARE_PART,
             checkpoint_at: wal_volume / VOLUME_CHECKPOINT_PART,
             catchup_max: (!storage.is_catchup_entries_set).then_some(retained_max),
             spare_max: if storage.is_max_wals_set {

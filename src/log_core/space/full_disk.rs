@@ -1,5 +1,7 @@
 //! Tracks whether the WAL or the page file has run out of disk space. No alarm is raised for that.
 
+use super::admission::DiskCapacity;
+use super::capacity::SpaceFacts;
 use super::{LimitScope, StorageSpaceTracker};
 use crate::checkpoint::CheckpointScheduler;
 use ringd_injected_bugs::is_injected;
@@ -7,8 +9,8 @@ use ringd_storage::pages::PageStore;
 use ringd_storage::wal;
 use std::time::Duration;
 
-/// How long writes may continue without a next WAL segment. Freeing an older segment takes two checkpoints, at
-/// intervals of up to `CHECKPOINT_SPACE_RETRY`.
+/// How long writes may continue without a next WAL segment. Freeing an older segment takes two checkpoints, which the
+/// reclaimer's back-off may put two seconds apart.
 const WAL_SPACE_GRACE: Duration = Duration::from_secs(5);
 /// The first part of that time, in which a write that needs the segment waits instead of being refused. It suffices
 /// for removing segments that were only retained, and hardly delays the refusal on a disk that stays full.
@@ -70,62 +72,60 @@ impl StorageSpaceTracker {
         if wal.no_space() && wal.has_older_segment() {
             self.disk.wal_expects_since.get_or_insert(now);
         }
-        if !self.awaits_segment(0, wal, checkpoints, now) {
-            self.check_wal(0, wal, checkpoints, now);
+        let lacks_segment = self.bytes_without_segment(wal, checkpoints, now) == Some(0);
+        if lacks_segment && !self.expects_segment_within(WAL_SPACE_WAIT, wal, now) {
+            self.on_missing_segment(wal);
         }
     }
 
-    /// Whether writes of `bytes` wait for the WAL's next segment.
-    pub(crate) fn awaits_segment(
+    /// What is left of the disks after the `pending_bytes` that are in flight.
+    pub(super) fn disk_capacity(&self, facts: SpaceFacts<'_>, pending_bytes: u64, now: Duration) -> DiskCapacity {
+        let checkpoints = facts.checkpoints;
+        let wal = facts.replica.wal_ref();
+        let node = facts.replica.node_ref();
+        DiskCapacity {
+            // A member that bypasses its stalled disk can neither allocate nor store, so its writes do not wait.
+            lacks_headroom: checkpoints.lacks_headroom(pending_bytes) && !node.is_disk_stalled(),
+            // If the peers' disks are full too, further writes would use up the reserves that all need for deletions.
+            awaits_peers: self.disk.shortage.is_some() && self.scopes.disk == LimitScope::Unconfirmed,
+            bytes_without_segment: self.bytes_without_segment(wal, checkpoints, now),
+            expects_segment: self.expects_segment_within(WAL_SPACE_WAIT, wal, now),
+            free_bytes: None,
+            is_full: self.scopes.are_peers_full || self.scopes.disk == LimitScope::Cluster && self.is_disk_full(wal),
+            is_backlog_full: checkpoints.is_out_of_space()
+                && node.entry_bytes() > self.memory.full_disk_admission_max(),
+        }
+    }
+
+    /// The bytes of writes that are accepted while the WAL lacks its next segment.
+    ///
+    /// On a volume that another program has filled, the WAL lacks one after each rotation, until checkpoints have freed
+    /// the previous one. Writes continue meanwhile, but never into the space for deletions and compactions, in the WAL
+    /// or in the page file (safety rule 8).
+    fn bytes_without_segment(
         &self,
-        bytes: u64,
         wal: &wal::Writer,
         checkpoints: &CheckpointScheduler,
         now: Duration,
-    ) -> bool {
-        wal.no_space()
-            && self.disk.shortage.is_none()
-            && self.expects_segment_within(WAL_SPACE_WAIT, wal, now)
-            && !fits_without_segment(bytes, wal, checkpoints)
-            && !is_injected!(RefusesBeforeSegment)
+    ) -> Option<u64> {
+        (wal.no_space() && self.disk.shortage.is_none()).then(|| {
+            let is_in_grace = self.expects_segment_within(WAL_SPACE_GRACE, wal, now);
+            u64::from(is_in_grace) * wal.spare_bytes().min(checkpoints.bytes_beside_reserve())
+        })
     }
 
     /// Whether the WAL has lacked its next segment for less than `limit`, and has had an older one to remove.
     fn expects_segment_within(&self, limit: Duration, wal: &wal::Writer, now: Duration) -> bool {
-        (self.disk.wal_expects_since).map_or(wal.has_older_segment(), |since| now < since + limit)
+        let is_skipped = limit == WAL_SPACE_WAIT && is_injected!(RefusesBeforeSegment);
+        !is_skipped && (self.disk.wal_expects_since).map_or(wal.has_older_segment(), |since| now < since + limit)
     }
 
-    /// Begins to refuse writes if the WAL has no next segment, and `bytes` more cannot do without one.
-    ///
-    /// On a volume that another program has filled, the WAL lacks a next segment after each rotation, until checkpoints
-    /// have freed the previous one. Writes continue meanwhile, but never into the space for deletions and compactions
-    /// (safety rule 8).
-    pub(super) fn check_wal(
-        &mut self,
-        bytes: u64,
-        wal: &wal::Writer,
-        checkpoints: &CheckpointScheduler,
-        now: Duration,
-    ) {
-        if !wal.no_space() || self.disk.shortage.is_some() {
-            return;
-        }
-        if !(self.expects_segment_within(WAL_SPACE_GRACE, wal, now) && fits_without_segment(bytes, wal, checkpoints)) {
-            let directory = wal.directory().display();
-            let reason = format!("the file system of {directory} is full: failed to preallocate a WAL segment");
-            self.set_shortage(reason);
-        }
-    }
-
-    /// Whether writes wait until the peers have reported their space. If their disks are full too, further writes
-    /// would use up the reserves that all members need for deletions.
-    pub(crate) fn awaits_peers(&self) -> bool {
-        self.disk.shortage.is_some() && self.scopes.disk == LimitScope::Unconfirmed
-    }
-
-    /// Whether writes are refused for lack of disk space.
-    pub(super) fn is_quorum_full(&self, wal: &wal::Writer) -> bool {
-        self.scopes.are_peers_full || self.scopes.disk == LimitScope::Cluster && self.is_disk_full(wal)
+    /// Begins to refuse writes, because they cannot do without the WAL's next segment.
+    pub(crate) fn on_missing_segment(&mut self, wal: &wal::Writer) {
+        let directory = wal.directory().display();
+        self.set_shortage(format!(
+            "the file system of {directory} is full: failed to preallocate a WAL segment"
+        ));
     }
 
     pub(super) fn is_disk_full(&self, wal: &wal::Writer) -> bool {
@@ -143,9 +143,4 @@ impl StorageSpaceTracker {
             self.disk.shortage = Some(reason);
         }
     }
-}
-
-/// Whether `bytes` more leave the space for deletions and compactions free, in the WAL and in the page file.
-fn fits_without_segment(bytes: u64, wal: &wal::Writer, checkpoints: &CheckpointScheduler) -> bool {
-    bytes < wal.spare_bytes() && checkpoints.fits_beside_reserve(bytes)
 }

@@ -4,12 +4,13 @@ use super::StorageSpaceTracker;
 use crate::budget::MemoryBudget;
 use crate::limits::{KEPT_TOMBSTONES_INDEX_MARGIN, LEASE_BYTES};
 use crate::memory::MemoryLimits;
+use ringd_flow::WriteCost;
 use ringd_proto::etcdserverpb::AlarmType;
-use ringd_state_machine::limits::DELETION_BYTES;
+use ringd_state_machine::limits::{DELETION_BYTES, WINDOW_SHARED_KEY_BYTES_MIN};
 use ringd_state_machine::state::State;
 
 impl StorageSpaceTracker {
-    pub(super) fn is_index_full(&self, state: &State) -> bool {
+    fn is_index_full(&self, state: &State) -> bool {
         charged_index_bytes(state, &self.memory) >= self.memory.index_max
     }
 
@@ -53,6 +54,47 @@ impl StorageSpaceTracker {
 pub(crate) fn index_bytes(state: &State) -> usize {
     let leases = state.lessor().len() * LEASE_BYTES + state.lessor().key_bytes();
     state.keys().bytes() + leases + state.quotas().bytes() + state.standby().bytes()
+}
+
+/// An estimate of the index's memory for deleted keys and for older revisions.
+pub(super) fn index_history_bytes(state: &State) -> u64 {
+    /// A revision in the list of a key.
+    const REVISION_BYTES: usize = 16;
+    let index = state.keys();
+    let older = REVISION_BYTES * index.revisions().saturating_sub(index.keys());
+    let key_bytes = index.bytes().saturating_sub(older) / index.keys().max(1);
+    (older + key_bytes * index.keys().saturating_sub(index.live_keys())) as u64
+}
+
+/// The keys that one entry may delete, because memory holds their events until the next checkpoint. Small deletions
+/// always pass, since they are the remedy.
+pub(crate) fn deletable_keys(state: &State, memory: &MemoryLimits) -> usize {
+    let room = (memory.entry_peak_max.saturating_sub(index_bytes(state))).max(memory.unstored_max as usize);
+    let live_keys = state.keys().live_keys();
+    if live_keys * (DELETION_BYTES + WINDOW_SHARED_KEY_BYTES_MIN) <= room {
+        return usize::MAX;
+    }
+    let length = state.keys().live_key_bytes() / live_keys;
+    room / (DELETION_BYTES
+        + if length < WINDOW_SHARED_KEY_BYTES_MIN {
+            length
+        } else {
+            0
+        })
+}
+
+/// The keys that a write of this cost deletes at most.
+pub(crate) fn deleted_keys(cost: WriteCost, state: &State) -> usize {
+    match cost.revoked_lease {
+        0 => cost.deleted_keys.min(state.keys().live_keys()),
+        id => state.lessor().key_count(id),
+    }
+}
+
+/// Whether apply would pause before the deletions of a write. A member refuses such a write, because the other members
+/// usually have the same memory, and would all stop.
+pub fn deletes_too_much(cost: WriteCost, state: &State, memory: &MemoryLimits) -> bool {
+    deleted_keys(cost, state) > deletable_keys(state, memory)
 }
 
 /// The bytes that count against the index's share of the memory budget.

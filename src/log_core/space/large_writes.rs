@@ -1,22 +1,14 @@
-//! Refuses a large write that the volumes cannot hold (safety rule 8).
-//!
-//! Other writes go to space that is allocated in advance, so a full disk shows before they need it. Nothing is
-//! allocated for a large write. In the log of a quorum without space for it, it would block every later entry,
-//! including the deletions that free space.
+//! Tracks the free space of the volumes, with which a large write is compared (safety rule 8).
 //!
 //! The member that gets the write checks it, and so does the leader, which alone sees the writes of all members. The
 //! leader goes by the length of a forwarded entry, because decoding each one would slow every write.
 
-use super::{SpaceFacts, StorageSpaceTracker};
-use crate::limits::{LARGE_EXPANSION_BYTES, LARGE_WRITE_BYTES};
-use ringd_flow::WriteCost;
+use super::StorageSpaceTracker;
+use super::capacity::SpaceFacts;
 
 /// For this many of its own measurements, a member assumes that a write may not show in any. A peer's measurement lags
 /// by up to two: one until it is polled, and one until it is used.
 const LAGGING_MEASUREMENTS: usize = 3;
-/// What a large write must leave free, for the rest of its checkpoint, a new reserve and the next WAL segment. A
-/// write below this size must leave its own size.
-const MARGIN_BYTES: u64 = 32 << 20;
 
 /// The last measurement of this member's volumes.
 pub(super) struct FreeSpace {
@@ -47,11 +39,6 @@ impl WrittenBytes {
     }
 }
 
-/// Whether a write is large because it stores far more than its entry of `entry_bytes` holds.
-pub(crate) fn is_expanded(entry_bytes: usize, cost: WriteCost) -> bool {
-    cost.expansion(entry_bytes) > LARGE_EXPANSION_BYTES
-}
-
 impl FreeSpace {
     pub(super) fn new(takes_large_writes: bool) -> FreeSpace {
         FreeSpace {
@@ -76,37 +63,14 @@ impl StorageSpaceTracker {
         written.rotate_left(1);
     }
 
-    /// Whether the volumes of this member and of a quorum can hold a write with an entry of `entry_bytes`, after the
-    /// entries in the log and `pending_bytes` of others.
-    pub(crate) fn volumes_can_hold(
-        &self,
-        entry_bytes: usize,
-        cost: WriteCost,
-        pending_bytes: usize,
-        facts: SpaceFacts<'_>,
-    ) -> bool {
-        if entry_bytes <= LARGE_WRITE_BYTES && !is_expanded(entry_bytes, cost) {
-            return true;
-        }
-        let bytes = entry_bytes.max(cost.stored_bytes);
-        let claimed = MARGIN_BYTES.min(bytes as u64) + pending_bytes as u64 + self.unmeasured_bytes(facts);
-        let limits = [
-            (self.free.write_bytes, "this member"),
-            (self.scopes.peers_write_bytes_max, "the other members"),
-        ];
-        for (free, short) in limits {
-            if let Some(bytes_max) = free.map(|free| free.saturating_sub(claimed))
-                && bytes as u64 > bytes_max
-            {
-                tracing::warn!(
-                    bytes,
-                    bytes_max,
-                    "refused a write that exceeds the free disk space of {short}"
-                );
-                return false;
-            }
-        }
-        true
+    /// The bytes of writes that the volumes of this member and of a quorum can hold, after the entries in the log.
+    pub(crate) fn free_bytes(&self, facts: SpaceFacts<'_>) -> Option<u64> {
+        let measured = self
+            .free
+            .write_bytes
+            .into_iter()
+            .chain(self.scopes.peers_write_bytes_max);
+        Some(measured.min()?.saturating_sub(self.unmeasured_bytes(facts)))
     }
 
     /// The bytes of entries whose space a measurement may not show: those that await a checkpoint, or the recent ones.

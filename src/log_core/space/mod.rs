@@ -14,8 +14,9 @@
 //!
 //! * Disk space is reserved, so that a checkpoint, the deletion of all keys and a compaction work on a full disk.
 //!   Writes that await a checkpoint fit into blocks that the page file has already (rule 8).
-//! * Only a write that adds data is checked against the limits. While too many entries wait for a full disk,
-//!   `log_core::requests::writes` refuses deletions too. Compactions and alarm requests always pass.
+//! * Only a write that adds data is checked against the limits. While too many entries wait for a full disk, deletions
+//!   are refused too. Compactions and alarm requests always pass.
+//! * No write is refused for the quota or the index while a checkpoint or a compaction may make room for it.
 //! * A write that is too large for the reserved space is proposed only if it fits into the free space of this
 //!   member, the leader and a quorum, whether or not it adds data (rule 8). Its refusal affects no other write.
 //! * No result of apply depends on this module. A write is refused either before it is proposed, or on every member
@@ -36,21 +37,11 @@
 //!
 //! [`StorageSpaceTracker`] takes facts and returns verdicts and requests. `log_core::storage` calls it at four points:
 //!
-//! 1. **Before a proposal**, `admit_write` compares the bytes that the write will store (`state::cost`) with every
-//!    limit, and returns a [`WriteSpaceVerdict`]. Writes wait while those in flight may reach the quota, and for a
-//!    checkpoint once they have taken half of what the last one left. A member does not see what the others have in
-//!    flight, so together they can exceed a limit.
-//! 2. **After an entry is applied**, `is_filled_by` checks the limits again, because the proposer may have larger ones.
-//! 3. **Before each step of a checkpoint**, `update` notices that a disk is full or has space again, and `pressure`
-//!    tells the scheduler to run checkpoints that free space.
-//! 4. **With the other maintenance proposals**, `disarm` returns the request that ends NOSPACE.
-//!
-//! Beside the tracker, two planners prevent a shortage. The checkpoint scheduler owns them, because it owns the page
-//! store: `headroom` preallocates ahead of the writes, and `shrink` shortens the file after a migration.
-//!
-//! The quota is compared with `CheckpointScheduler::charged_size`: the page file up to its last used page, plus the
-//! changes that await a checkpoint, minus padding and what slow readers have added. `pressure` and `disarm` start from
-//! `CheckpointScheduler::size`, which includes both.
+//! 1. **Before a proposal**, [`admit`] compares the write's cost (`state::cost`) with the member's `capacity`.
+//! 2. **After an entry is applied**, `exhausted_by` checks the limits again, because the proposer may have larger ones.
+//! 3. **Before each step of a checkpoint**, `update` notices that a disk is full or has space again.
+//! 4. **With the other maintenance proposals**, `compact_early` and `disarm` return the requests that make room and
+//!    that end NOSPACE.
 //!
 //! The *reserve* and the *headroom* are preallocated blocks of the page file, so both are on the data volume. The WAL
 //! has no such reserve, and preallocates only its next segment, whose size `wal::capacity` chooses within
@@ -60,8 +51,10 @@
 //!
 //! # Files
 //!
-//! * `admission` decides whether a write has space, and `scope` says whom a limit concerns.
-//! * `large_writes` compares a large write with the free space, which `api::free_space` measures.
+//! * `admission` decides on a write. `capacity` measures what it decides by, and `scope` says whom a limit concerns.
+//! * `history` finds out whether the history is disposable, and compacts it early.
+//! * `large_writes` tracks the free space, which `api::free_space` measures. `headroom` preallocates ahead of the
+//!   writes; the checkpoint scheduler owns it, because that owns the page store.
 //! * `nospace` raises and disarms the alarm. `full_disk` tracks whether the WAL or the page file is out of space.
 //! * `index` computes what the index is charged, and its limit. `report` has the figures for peers and metrics.
 //! * `disk_limits` derives the sizes of the reserve, the headroom and the WAL from the volumes and the flags.
@@ -73,46 +66,45 @@
 //!
 //! # Tests
 //!
-//! In `log_core::core::tests`: `space` (the quota and the alarm), `headroom`, `full_disk`, `full_disk_recovery`,
-//! `memory` (the index), `cluster::impairment` (rule 69) and `cluster::fitness` (learners). The black-box tests
-//! `quota`, `nospace`, `full_disk` and `disk_use` run real processes.
+//! In `log_core::core::tests`: `space` (the quota and the alarm), `history`, `headroom`, `full_disk`,
+//! `full_disk_recovery`, `memory` (the index), `cluster::impairment` (rule 69) and `cluster::fitness` (learners). The
+//! black-box tests `quota`, `nospace`, `full_disk` and `disk_use` run real processes.
 
 mod admission;
+mod capacity;
 pub(crate) mod disk_limits;
 mod full_disk;
 pub(crate) mod headroom;
+mod history;
 mod index;
 mod large_writes;
 mod nospace;
 mod report;
 mod scope;
-pub(crate) mod shrink;
 
-pub(crate) use admission::{SpaceFacts, is_remedy};
-pub(crate) use index::{charged_index_bytes, index_bytes};
-pub(crate) use large_writes::is_expanded;
-pub(crate) use nospace::{WriteSpaceVerdict, alarm, log_stored_alarms};
+pub(crate) use admission::{Admission, InFlight, Write, admit, refusal_for};
+pub(crate) use capacity::{SpaceFacts, data_bytes};
+pub use index::deletes_too_much;
+pub(crate) use index::{charged_index_bytes, deletable_keys, deleted_keys, index_bytes};
+pub(crate) use nospace::{alarm, log_stored_alarms};
 pub(crate) use report::{expected_lack, is_index_nearly_full, sizes};
 pub(crate) use scope::{LimitScope, LimitScopes};
 
-use crate::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
-use crate::limits::CHECKPOINT_QUOTA_MARGIN;
+use crate::limits::SPACE_MARGIN_PART;
 use crate::mailbox::profile::SpaceShortage;
 use crate::memory::MemoryLimits;
 use crate::options::Options;
-use admission::AppliedWrite;
 use full_disk::FullDisk;
+use history::HistoryObserver;
 use large_writes::FreeSpace;
-use nospace::NospaceAlarm;
-use ringd_proto::etcdserverpb::AlarmType;
-use ringd_state_machine::state::State;
-use ringd_storage::wal;
+use nospace::{AppliedWrite, NospaceAlarm};
 
 /// The member's space limits and current shortages.
 pub(crate) struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
     pub memory: MemoryLimits,
     pub scopes: LimitScopes,
+    pub history: HistoryObserver,
     alarm: NospaceAlarm,
     disk: FullDisk,
     free: FreeSpace,
@@ -123,12 +115,13 @@ pub(crate) struct StorageSpaceTracker {
 }
 
 impl StorageSpaceTracker {
-    /// Creates a tracker with the quota and memory limits from `options`.
-    pub(super) fn new(options: &Options) -> StorageSpaceTracker {
+    /// Creates a tracker with the quota and memory limits from `options`. `short_compactions` is from the notes.
+    pub(super) fn new(options: &Options, short_compactions: u8) -> StorageSpaceTracker {
         StorageSpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
             scopes: LimitScopes::default(),
+            history: HistoryObserver::new(options, short_compactions),
             alarm: NospaceAlarm::new(options.proposal_timeout()),
             disk: FullDisk::default(),
             free: FreeSpace::new(options.takes_large_writes),
@@ -137,8 +130,9 @@ impl StorageSpaceTracker {
         }
     }
 
-    /// Keeps the scopes, the free space and the duty to disarm NOSPACE across a snapshot installation.
-    pub(super) fn inherit(&mut self, previous: &StorageSpaceTracker) {
+    /// Keeps all that does not describe the page file across a snapshot installation.
+    pub(super) fn inherit(&mut self, previous: StorageSpaceTracker) {
+        self.history = previous.history;
         self.alarm.was_exhausted |= previous.alarm.was_exhausted;
         self.scopes = previous.scopes;
         self.free.write_bytes = previous.free.write_bytes;
@@ -150,25 +144,6 @@ impl StorageSpaceTracker {
         self.alarm.abandoned_by = abandoned_alarm;
     }
 
-    /// Which kind of space is running out. A full disk may show first in the WAL or in the page file; checkpoints free
-    /// space in both.
-    pub(super) fn pressure(
-        &self,
-        wal: &wal::Writer,
-        state: &State,
-        checkpoints: &CheckpointScheduler,
-    ) -> StorageSpaceShortage {
-        let size = checkpoints.size();
-        let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
-        if self.are_pages_full() || wal.no_space() {
-            StorageSpaceShortage::Disk
-        } else if self.quota_bytes.is_some_and(nearly_full) || state.alarms().is_raised(AlarmType::Nospace) {
-            StorageSpaceShortage::Quota
-        } else {
-            StorageSpaceShortage::None
-        }
-    }
-
     /// Changes the quota.
     #[cfg(test)]
     pub(super) fn set_quota(&mut self, bytes: u64) {
@@ -176,10 +151,12 @@ impl StorageSpaceTracker {
     }
 }
 
+/// The use from which a limit is near.
+fn margin_start(limit: u64) -> u64 {
+    limit - limit / SPACE_MARGIN_PART
+}
+
 /// Whether `used` is so far below `limit` that an alarm would not be raised again at once.
-///
-/// The same margin decides when `pressure` asks for checkpoints, when `is_index_nearly_full` holds, and which budget
-/// `MemoryLimits::index_overflow` recommends.
 fn has_margin(used: u64, limit: u64) -> bool {
-    used < limit - limit / CHECKPOINT_QUOTA_MARGIN
+    used < margin_start(limit)
 }

@@ -1,24 +1,24 @@
 //! Raises and disarms this member's NOSPACE alarm.
 
+use super::admission::{Fit, NEGLIGIBLE_BYTES};
+use super::capacity::{SpaceFacts, data_bytes};
 use super::index::charged_index_bytes;
 use super::{LimitScope, StorageSpaceTracker, has_margin};
 use crate::checkpoint::CheckpointScheduler;
 use crate::limits::STANDBY_INDEX_ALARM_PERCENT;
 use crate::mailbox::profile::SpaceShortage;
+use ringd_flow::WaitReason;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
-use ringd_state_machine::state::State;
+use ringd_state_machine::state::outcome::Outcome;
+use ringd_state_machine::state::{State, quota};
 use std::time::Duration;
 
-/// Whether there is space for a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteSpaceVerdict {
-    /// There is space for the write.
-    Accepted,
-    /// There is no space, and the alarm is already raised or the shortage clears by itself.
-    Refused,
-    /// There is no space, and the caller must raise NOSPACE.
-    Exhausted,
+/// The state before a write that apply has begun.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AppliedWrite {
+    previous_revision: i64,
+    index: Fit,
 }
 
 /// What this member knows about NOSPACE beyond the alarms in the replicated state.
@@ -30,10 +30,6 @@ pub(super) struct NospaceAlarm {
     proposed_until: Option<Duration>,
     /// Whether this member has run out of space since its NOSPACE alarm was last disarmed.
     pub was_exhausted: bool,
-    /// Whether NOSPACE was disarmed and checkpoints have been reclaiming quota space ever since.
-    disarmed: bool,
-    /// Whether the quota or the index refused the latest write since the NOSPACE alarm last changed.
-    has_refused: bool,
     /// A member that is gone and has left its NOSPACE alarm.
     pub abandoned_by: Option<u64>,
 }
@@ -52,35 +48,77 @@ impl NospaceAlarm {
 }
 
 impl StorageSpaceTracker {
-    /// Records what the member `lacks` for a write that needs space, and decides whether NOSPACE must be raised.
-    pub(super) fn conclude(
+    /// Notes that apply begins an entry which costs at most `quota_bytes`.
+    pub(crate) fn begin_write(
         &mut self,
-        lacks: Option<SpaceShortage>,
-        state: &State,
-        checkpoints: &CheckpointScheduler,
+        request: &InternalRaftRequest,
+        quota_bytes: usize,
+        facts: SpaceFacts<'_>,
         now: Duration,
-    ) -> WriteSpaceVerdict {
-        self.alarm.has_refused = lacks.is_some();
-        let Some(lacks) = lacks else {
-            self.alarm.disarmed &= checkpoints.is_reclaiming_space(state);
-            return WriteSpaceVerdict::Accepted;
-        };
-        let scope = if lacks == SpaceShortage::Quota {
-            self.scopes.quota
-        } else {
-            self.scopes.index
-        };
-        assert_eq!(scope, LimitScope::Cluster, "rule 69: a quorum has more room");
-        if lacks == SpaceShortage::Quota && self.is_reclaiming_space(state, checkpoints) {
-            return WriteSpaceVerdict::Refused;
+    ) {
+        assert!(self.applying.is_none(), "rule 55: the previous write was not checked");
+        let state = facts.state;
+        let mut index = Fit::Fits;
+        if self.index_reaches(100, state) && self.scopes.index == LimitScope::Cluster {
+            let capacity = self.capacity(facts, 0, now);
+            if !state.standby().has_source() && !capacity.is_unblocked_by(quota_bytes) {
+                index = capacity.index.fit(0, 0);
+            } else if self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state)
+                && state.standby().has_source()
+                && !state.is_shrinking_batch(request)
+            {
+                index = Fit::Full;
+            }
         }
+        let previous_revision = state.readable().revision;
+        self.applying = Some(AppliedWrite {
+            previous_revision,
+            index,
+        });
+    }
+
+    /// Ends an applied entry. Returns the limit that it has exhausted, if it was a write. The write's proposer may have
+    /// a larger quota or memory budget. Only a voter raises NOSPACE (safety rule 29).
+    pub(crate) fn exhausted_by(
+        &mut self,
+        request: &InternalRaftRequest,
+        outcome: &Outcome,
+        facts: SpaceFacts<'_>,
+        now: Duration,
+    ) -> Option<SpaceShortage> {
+        let write = self.applying.take()?;
+        let has_stored = outcome.revision > write.previous_revision || quota::stores_metadata(request);
+        let is_stored = outcome.result.is_ok() && has_stored;
+        let is_over_quota = (self.quota_bytes).is_some_and(|max| data_bytes(facts.state, facts.checkpoints) >= max);
+        let is_at_limit = is_over_quota || write.index != Fit::Fits;
+        if !is_stored || !is_at_limit || !facts.is_voter() || self.is_disk_full(facts.replica.wal_ref()) {
+            return None;
+        }
+        let quota = self.capacity(facts, 0, now).quota.fit(0, 0);
+        if [quota, write.index].contains(&Fit::Waits(WaitReason::History)) {
+            self.history.on_waiting_write();
+        }
+        let limits = [(quota, SpaceShortage::Quota), (write.index, SpaceShortage::Index)];
+        limits
+            .into_iter()
+            .find_map(|(fit, limit)| (fit == Fit::Full).then_some(limit))
+    }
+
+    /// Records that the member `lacks` the quota or the index for a write. Returns the request that raises NOSPACE,
+    /// unless that is raised or proposed already.
+    pub(crate) fn raise(
+        &mut self,
+        lacks: SpaceShortage,
+        facts: SpaceFacts<'_>,
+        now: Duration,
+    ) -> Option<InternalRaftRequest> {
+        let state = facts.state;
         self.alarm.was_exhausted = true;
-        let is_proposed = self.alarm.is_proposed(now);
-        if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
-            return WriteSpaceVerdict::Refused;
+        if self.alarm.is_proposed(now) || state.alarms().is_raised(AlarmType::Nospace) {
+            return None;
         }
         self.alarm.proposed_until = Some(now + self.alarm.timeout);
-        let size = checkpoints.charged_size();
+        let size = data_bytes(state, facts.checkpoints);
         let index = charged_index_bytes(state, &self.memory);
         let reason = (self.memory.index_overflow(index)).filter(|_| lacks == SpaceShortage::Index);
         let reason = reason.as_deref().unwrap_or("message exceeded backend quota");
@@ -94,20 +132,12 @@ impl StorageSpaceTracker {
             alarm = "NOSPACE",
             "{reason}; raising alarm"
         );
-        WriteSpaceVerdict::Exhausted
+        Some(alarm(AlarmType::Nospace, facts.replica.identity().member_id))
     }
 
-    /// Whether the alarm was disarmed while compacted records are still being removed from the page file. Until then, a
-    /// write refused by the quota raises no alarm, so that the operator need not disarm twice.
-    pub(crate) fn is_reclaiming_space(&self, state: &State, checkpoints: &CheckpointScheduler) -> bool {
-        self.alarm.disarmed && checkpoints.is_reclaiming_space(state)
-    }
-
-    /// Whether a write was refused and no alarm shows it: NOSPACE is still in flight, or is not raised because space is
-    /// being freed.
-    pub(crate) fn is_over_quota(&self, state: &State, checkpoints: &CheckpointScheduler, now: Duration) -> bool {
-        let is_proposed = self.alarm.was_exhausted && self.alarm.is_proposed(now);
-        is_proposed || self.alarm.has_refused && self.is_reclaiming_space(state, checkpoints)
+    /// Whether a write was refused and no alarm shows it, because NOSPACE is still in flight.
+    pub(crate) fn is_over_quota(&self, now: Duration) -> bool {
+        self.alarm.was_exhausted && self.alarm.is_proposed(now)
     }
 
     /// Returns the request that disarms this member's NOSPACE, or an abandoned one, once there is space again, with a
@@ -124,11 +154,9 @@ impl StorageSpaceTracker {
             return None;
         }
         let index_bytes = charged_index_bytes(state, &self.memory) as u64;
-        // Unlike `charged_size`, this counts a tiny page file in full. The margin of a tiny quota is less than a page,
-        // so the alarm would otherwise be raised and disarmed in turns.
-        let uncharged = checkpoints.store().totals.padding_bytes + checkpoints.added_by_readers();
-        let size = checkpoints.size().saturating_sub(uncharged);
-        let fits_quota = (self.quota_bytes).is_none_or(|quota| has_margin(size, quota));
+        // The margin of a tiny quota is less than a write, so the alarm would be raised and disarmed in turns.
+        let size = data_bytes(state, checkpoints);
+        let fits_quota = (self.quota_bytes).is_none_or(|max| has_margin(size, max) && size + NEGLIGIBLE_BYTES < max);
         let fits_index = has_margin(index_bytes, self.memory.index_max as u64);
         let has_space = fits_quota && fits_index;
         let is_alone = !has_space
@@ -163,9 +191,7 @@ impl StorageSpaceTracker {
         if request.alarm != AlarmType::Nospace as i32 {
             return;
         }
-        self.alarm.disarmed = request.action == AlarmAction::Deactivate as i32;
-        self.alarm.has_refused = false;
-        if self.alarm.disarmed {
+        if request.action == AlarmAction::Deactivate as i32 {
             // Each member has its own alarm, which it must still disarm after a faster member has disarmed another.
             let is_raised = state.alarms().is_raised_for(AlarmType::Nospace, member_id);
             self.alarm.was_exhausted &= is_raised && request.member_id != member_id;

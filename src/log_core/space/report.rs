@@ -1,5 +1,7 @@
 //! The figures about space that a member reports to its peers, its metrics and its log.
 
+use super::admission::NEGLIGIBLE_BYTES;
+use super::capacity::data_bytes;
 use super::index::{charged_index_bytes, charged_within};
 use super::{StorageSpaceTracker, has_margin};
 use crate::checkpoint::CheckpointScheduler;
@@ -22,7 +24,8 @@ impl StorageSpaceTracker {
         };
         let disk = self.shortage().is_some().then_some(SpaceShortage::Disk);
         let index = charged_index_bytes(state, &self.memory) as u64;
-        report.lacks = disk.or(report.exceeded_by(checkpoints.charged_size(), index));
+        let unstored = checkpoints.unstored_growth().saturating_sub(NEGLIGIBLE_BYTES);
+        report.lacks = disk.or(report.exceeded_by(data_bytes(state, checkpoints) - unstored, index));
         report
     }
 
@@ -54,13 +57,9 @@ pub(crate) fn expected_lack(
     state: &State,
     checkpoints: &CheckpointScheduler,
 ) -> Option<SpaceShortage> {
-    let (_, size_in_use) = sizes(checkpoints);
     let index_max = report.index_bytes_max.map_or(usize::MAX, |max| max as usize);
     let index = charged_within(state, index_max);
-    let expected = report.exceeded_by(
-        size_in_use.saturating_sub(checkpoints.store().totals.padding_bytes),
-        index as u64,
-    );
+    let expected = report.exceeded_by(data_bytes(state, checkpoints), index as u64);
     (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))
 }
 

@@ -1,6 +1,7 @@
 //! The steps of a batch of committed entries that change the state.
 
 use super::Storage;
+use super::admission::facts;
 use crate::apply::deltas::NextEntry;
 use crate::apply::entry::{DecodedEntry, log_standby_change, may_take_long, prefetch_committed_keys};
 use crate::apply::pause::ApplyPause;
@@ -151,14 +152,15 @@ impl Storage {
     }
 
     /// Starts applying a request. `is_own_alarm` is whether it is an alarm that this member proposed by itself.
-    pub(crate) fn begin_request(&mut self, cx: &LogContext, entry: DecodedEntry, is_own_alarm: bool) {
+    pub(crate) fn begin_request(&mut self, cx: &LogContext, entry: DecodedEntry, is_own_alarm: bool, now: Duration) {
         debug_assert!(
             entry.position.index > cx.state.applied_index(),
             "an entry is applied again"
         );
         let quota_bytes = quota::entry_bytes(&entry.request);
         if quota_bytes > 0 && !cx.replica.node_ref().is_sole_voter() {
-            self.space.begin_write(&entry.request, quota_bytes, &cx.state);
+            let facts = facts(cx, &self.checkpoints);
+            self.space.begin_write(&entry.request, quota_bytes, facts, now);
         }
         if let Some(alarm) = &entry.request.alarm {
             self.space.alarm_applied(alarm, is_own_alarm, cx.member_id(), &cx.state);

@@ -9,15 +9,15 @@
 //! * A compaction removes nothing that a reader or an unsent reply may still need (safety rules 10 and 13).
 //!
 //! This file runs the steps of checkpoints and compactions, and `apply` those of a batch of entries. `deltas`, `memory`
-//! and `nospace` connect the expansion of delta entries, the memory budget and the checks for space. The group's own
+//! and `admission` connect the expansion of delta entries, the memory budget and the checks for space. The group's own
 //! parts are `views` and `subscriptions`, which publish views and wake the serve cores, and `caches`, which sizes the
 //! event window and the resident set. The tests are in `log_core::core::tests`.
 
+mod admission;
 mod apply;
 pub(crate) mod caches;
 mod deltas;
 mod memory;
-mod nospace;
 mod subscriptions;
 pub(crate) mod views;
 
@@ -28,7 +28,7 @@ use crate::apply::loader::ApplyPageLoader;
 use crate::apply::outcomes::ApplyBatchOutcomes;
 use crate::apply::pause::ApplyGate;
 use crate::apply::stall::ApplyStallDetector;
-use crate::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler};
+use crate::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler, Erasure, conf_state};
 use crate::context::LogContext;
 use crate::fatal::FatalError;
 use crate::health::Health;
@@ -46,6 +46,7 @@ use ringd_disk::damage::Damage;
 use ringd_disk::disk::{Disk, DiskCompletion};
 use ringd_flow::BackgroundBudget;
 use ringd_memory::pool::Pool;
+use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state_table::Operation;
 use ringd_storage::pages::PageStore;
@@ -69,7 +70,7 @@ pub(crate) struct Storage {
 }
 
 /// The parts of [`Storage`] that outlive its page file.
-pub(crate) struct StorageHandoff(Compaction, StorageSpaceTracker);
+pub(crate) struct StorageHandoff(Compaction, StorageSpaceTracker, Erasure);
 
 impl Storage {
     pub(super) fn new(
@@ -79,7 +80,8 @@ impl Storage {
         store: PageStore,
         loader: ApplyPageLoader,
     ) -> Storage {
-        let mut space = StorageSpaceTracker::new(options);
+        let notes = conf_state::notes(&store.root().fields().membership);
+        let mut space = StorageSpaceTracker::new(options, notes.short_compactions);
         space.on_startup(&store);
         Storage {
             loader,
@@ -108,12 +110,13 @@ impl Storage {
     /// Fails the requests that wait for the state which a snapshot replaces.
     pub(super) fn into_handoff(mut self, replies: &mut Replies) -> StorageHandoff {
         self.fail_waiters(replies);
-        StorageHandoff(self.compaction, self.space)
+        StorageHandoff(self.compaction, self.space, self.checkpoints.erasure())
     }
 
-    pub(super) fn inherit(&mut self, StorageHandoff(compaction, space): StorageHandoff) {
+    pub(super) fn inherit(&mut self, StorageHandoff(compaction, space, erasure): StorageHandoff) {
         self.compaction.inherit(compaction);
-        self.space.inherit(&space);
+        self.space.inherit(space);
+        self.checkpoints.inherit(&erasure);
     }
 
     pub(super) fn checkpoints(&self) -> &CheckpointScheduler {
@@ -158,17 +161,29 @@ impl Storage {
         self.checkpoints.track_snapshots(cx.replica.node_ref(), now);
     }
 
-    /// Proposes an auto compaction and the end of a NOSPACE alarm, if they are due.
+    /// Proposes an auto compaction, an early compaction and the end of a NOSPACE alarm, if they are due.
     pub(super) fn propose_due(
         &mut self,
         cx: &LogContext,
+        health: &Health,
         proposals: &mut Proposals,
         is_established: bool,
         now: Duration,
     ) {
-        let may_compact = is_established && cx.state.standby().role().allows(Operation::Write);
-        if let Some(compaction) = self.compaction.begin_if_due(&cx.state, may_compact, now) {
+        let is_open = cx.state.standby().role().allows(Operation::Write);
+        if let Some(compaction) = self.compaction.begin_if_due(&cx.state, is_established && is_open, now) {
             proposals.add_leader_only(compaction, now);
+        }
+        let is_following = !cx.is_replaying && cx.leader() != 0 && health.may(cx, Operation::Read);
+        let has_alarm = cx.state.alarms().is_raised(AlarmType::Nospace);
+        let revision = cx.state.readable().revision;
+        self.space.history.observe(revision, is_following, has_alarm, now);
+        let facts = admission::facts(cx, &self.checkpoints);
+        if is_open
+            && is_following
+            && let Some(compaction) = self.space.compact_early(facts, is_established, now)
+        {
+            proposals.add_internal(compaction, now);
         }
         if let Some(disarmed) = self.space.disarm(cx.member_id(), &cx.state, &self.checkpoints, now) {
             proposals.add_internal(disarmed, now);
@@ -193,11 +208,15 @@ impl Storage {
             .advance(disk, replica, checkpoints, applied_index, &mut cx.counters, now);
         self.resize_caches(cx, now);
         self.space.update(cx.replica.wal(), &self.checkpoints, now);
-        let pressure = self.space.pressure(cx.replica.wal(), &cx.state, &self.checkpoints);
+        // A full disk may show first in the WAL or in the page file, and checkpoints free space in both.
+        let is_disk_full = self.space.are_pages_full() || cx.replica.wal().no_space();
+        let (is_near_quota, growth_max) = self.space.quota_pressure(&cx.state, &self.checkpoints);
         let facts = CheckpointFacts {
-            pressure,
+            is_disk_full,
+            is_space_short: is_disk_full || is_near_quota || cx.state.alarms().is_raised(AlarmType::Nospace),
+            growth_max,
+            short_compactions: self.space.history.short_compactions(),
             is_apply_idle: self.applier.is_idle(),
-            is_busy: background.load_percent() >= 50,
             is_replaying: cx.is_replaying,
             is_commit_needed,
             is_wal_waiting: cx.replica.wal().no_space(),
@@ -206,12 +225,15 @@ impl Storage {
             // Old views hold the pages that the defragmentation's next step waits for.
             cx.state.collect();
         }
-        self.checkpoints
-            .cut_if_due(disk, &mut cx.replica, &mut cx.state, facts, now);
+        let checkpoints = &mut self.checkpoints;
+        if let Some(reason) = checkpoints.cut_if_due(&mut cx.replica, &mut cx.state, facts, background, now) {
+            cx.counters.checkpoints[reason as usize] += 1;
+            cx.replica.pump(disk, now);
+        }
         let durable = appends_before_checkpoint(&cx.replica, applied_index);
         let replica = &mut cx.replica;
         let state = &mut cx.state;
-        let event = self.checkpoints.step(disk, durable, now, facts, background)?;
+        let event = self.checkpoints.step(disk, durable, now, background)?;
         if self.checkpoints.store().is_committing() {
             // The commit would take a replaced view that nobody holds any more for a slow reader.
             state.collect();
@@ -222,8 +244,7 @@ impl Storage {
             CheckpointEvent::Committed(committed) => {
                 cx.counters.commits.observe_time(committed.took);
                 let views = facts.is_apply_idle.then_some(&mut cx.views);
-                self.checkpoints
-                    .conclude(&committed, views, replica, state, pressure, now)?;
+                self.checkpoints.conclude(&committed, views, replica, state, now)?;
                 for Waiter { core, token } in committed.waiters {
                     cx.replies.send(core, Reply::Checkpointed { token });
                 }
@@ -281,7 +302,9 @@ impl Storage {
         match self.compaction.step(disk, state, store, loader, &mut cx.counters, now) {
             CompactionStep::Idle => false,
             CompactionStep::More => {
-                self.compaction.pace(&cx.state, background, now);
+                if !self.checkpoints.is_space_short() {
+                    self.compaction.pace(&cx.state, background, now);
+                }
                 // Pruning copies index entries, and without writes nothing else would release the old ones.
                 if cx.state.keys().has_much_garbage() {
                     self.publish(cx);

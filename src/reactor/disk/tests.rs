@@ -334,3 +334,31 @@ fn park_returns_on_doorbell_timeout_and_completion() {
     }
     assert_eq!(completions[0].token, 5);
 }
+
+/// Opening a pipe blocks until it has a writer, as an operation on a stalled disk would.
+#[test]
+fn slow_operation_beside_the_page_file_does_not_delay_the_wal() {
+    let directory = tempfile::tempdir().unwrap();
+    let [snap, wal] = ["snap", "wal"].map(|name| directory.path().join(name));
+    std::fs::create_dir(&snap).unwrap();
+    std::fs::create_dir(&wal).unwrap();
+    let pipe = snap.join("db");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    let options = DiskOptions {
+        direct: false,
+        ..DiskOptions::default()
+    };
+    let mut disk = ThreadPoolDisk::new(options, &Doorbell::new("test").unwrap()).unwrap();
+    let path = pipe.clone();
+    let mode = OpenMode::ReadOnly;
+    disk.submit(1, Operation::Open { path, mode });
+    disk.submit(2, Operation::SyncDirectory { path: wal });
+    disk.park(Some(Duration::from_secs(10)), || false);
+    let mut completions = Vec::new();
+    disk.poll(&mut completions);
+    drop(std::fs::OpenOptions::new().write(true).open(&pipe).unwrap());
+    assert_eq!(
+        Vec::from_iter(completions.iter().map(|completion| completion.token)),
+        [2]
+    );
+}

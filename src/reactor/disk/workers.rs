@@ -1,11 +1,15 @@
 //! Worker threads for blocking disk operations. Each has its own queue, so that a durable WAL write never waits behind
 //! another file's sync.
+//!
+//! The page file's directory has lanes of its own. It may lie on another disk than the WAL, and a delay of that disk
+//! must not reach the WAL.
 
 use super::DiskOptions;
 use super::blocking::{self, DiskJob, DiskJobOutput};
 use crate::Doorbell;
 use ringd_disk::disk::Operation;
 use std::io;
+use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
@@ -22,6 +26,21 @@ enum DiskWorkerKind {
 
 const LANES: [DiskWorkerKind; 3] = [DiskWorkerKind::Durable, DiskWorkerKind::Plain, DiskWorkerKind::Slow];
 
+/// The name of the page file's directory.
+const PAGE_FILE_DIRECTORY: &str = "snap";
+
+fn is_beside_page_file(job: &DiskJob) -> bool {
+    let directory = match &job.operation {
+        Operation::SyncDirectory { path } | Operation::List { path } => Some(path.as_path()),
+        Operation::Open { path, .. }
+        | Operation::Remove { path }
+        | Operation::Rename { to: path, .. }
+        | Operation::Link { to: path, .. } => path.parent(),
+        _ => job.file.as_ref().and_then(|file| file.path.parent()),
+    };
+    directory.and_then(Path::file_name) == Some(PAGE_FILE_DIRECTORY.as_ref())
+}
+
 fn lane_of(operation: &Operation) -> DiskWorkerKind {
     match operation {
         Operation::Write { durable: true, .. } => DiskWorkerKind::Durable,
@@ -35,7 +54,8 @@ pub(super) type JobReport = (usize, io::Result<DiskJobOutput>);
 
 /// The worker threads. Dropping this waits for their queued jobs.
 pub(super) struct DiskWorkerThreads {
-    queues: [Option<mpsc::Sender<(usize, DiskJob)>>; LANES.len()],
+    /// The lanes for other directories, followed by those for that of the page file.
+    queues: Vec<mpsc::Sender<(usize, DiskJob)>>,
     threads: Vec<thread::JoinHandle<()>>,
     reports: mpsc::Receiver<JobReport>,
 }
@@ -44,9 +64,9 @@ impl DiskWorkerThreads {
     /// Starts the disk worker threads; `doorbell` wakes the owning thread after every completed operation.
     pub(super) fn start(options: DiskOptions, doorbell: &Doorbell) -> io::Result<DiskWorkerThreads> {
         let (report, reports) = mpsc::channel();
-        let mut threads = Vec::with_capacity(LANES.len());
-        let mut queues = [const { None }; LANES.len()];
-        for lane in LANES {
+        let mut threads = Vec::new();
+        let mut queues = Vec::new();
+        for lane in [LANES; 2].as_flattened() {
             let (queue, jobs) = mpsc::channel::<(usize, DiskJob)>();
             let report = report.clone();
             let doorbell = doorbell.clone();
@@ -60,7 +80,7 @@ impl DiskWorkerThreads {
                     doorbell.ring();
                 }
             })?);
-            queues[lane as usize] = Some(queue);
+            queues.push(queue);
         }
         Ok(DiskWorkerThreads {
             queues,
@@ -70,9 +90,8 @@ impl DiskWorkerThreads {
     }
 
     pub(super) fn send(&self, key: usize, job: DiskJob) {
-        let queue = &self.queues[lane_of(&job.operation) as usize];
-        let sent = queue.as_ref().is_some_and(|queue| queue.send((key, job)).is_ok());
-        assert!(sent, "a disk thread has exited");
+        let lane = usize::from(is_beside_page_file(&job)) * LANES.len() + lane_of(&job.operation) as usize;
+        assert!(self.queues[lane].send((key, job)).is_ok(), "a disk thread has exited");
     }
 
     pub(super) fn next_report(&self) -> Option<JobReport> {
@@ -82,7 +101,7 @@ impl DiskWorkerThreads {
 
 impl Drop for DiskWorkerThreads {
     fn drop(&mut self) {
-        self.queues = [const { None }; LANES.len()];
+        self.queues.clear();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a disk I/O helper thread panicked");

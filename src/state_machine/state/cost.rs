@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 
 /// Decoding, planning and running an operation or a compare.
 const OPERATION_BYTES: usize = 256;
-/// Visiting a key in a scan of the index, with the deleted keys that share its leaf.
+/// Visiting a key in a scan of the index, which may be the only live one in its leaf.
 const VISIT_BYTES: usize = 128;
 /// Fetching a value, or deleting a key.
 const RECORD_BYTES: usize = 1024;
@@ -52,7 +52,11 @@ pub fn of_delete(request: &DeleteRangeRequest, keys: &impl KeyIndexReader) -> Wr
     if request.range_end.is_empty() {
         return WriteCost::default();
     }
-    variable(0, deletion_work(vec![interval(&request.key, &request.range_end)], keys))
+    let (deleted_keys, work_bytes) = deletion_work(vec![interval(&request.key, &request.range_end)], keys);
+    WriteCost {
+        deleted_keys,
+        ..variable(0, work_bytes)
+    }
 }
 
 /// The cost of all branches of a transaction, because a write in flight can change the result of any compare.
@@ -67,13 +71,19 @@ fn of_txn(request: &TxnRequest, keys: &impl KeyIndexReader) -> WriteCost {
     let is_variable = walk.reads_value || !(walk.scanned.is_empty() && walk.deleted.is_empty() && walk.held == 0);
     let visited = walk.estimate.visited_keys() + measure(walk.scanned, keys, 0, |_| 0).keys;
     let values = measure(walk.compared, keys, MEASURED_KEYS, |key| keys.newest_value_length(key));
-    let work_bytes = walk.work_bytes
-        + visited * VISIT_BYTES
-        + (values.keys * RECORD_BYTES + values.bytes)
-        + deletion_work(walk.deleted, keys);
+    let (deleted_keys, deletion_bytes) = deletion_work(walk.deleted, keys);
+    let work_bytes =
+        walk.work_bytes + visited * VISIT_BYTES + (values.keys * RECORD_BYTES + values.bytes) + deletion_bytes;
     let stored_bytes = quota::txn_bytes(request) + walk.estimate.kept_bytes;
     if is_variable {
-        return variable(stored_bytes, work_bytes);
+        return WriteCost {
+            deleted_keys: if deleted_keys > 0 {
+                possible_deletions(request, keys)
+            } else {
+                0
+            },
+            ..variable(stored_bytes, work_bytes)
+        };
     }
     WriteCost {
         work_bytes,
@@ -87,18 +97,23 @@ pub fn of_entry(request: &InternalRaftRequest, keys: &impl KeyIndexReader) -> Wr
         (Some(put), ..) => of_put(put, keys),
         (None, Some(delete), _) => of_delete(delete, keys),
         (None, None, Some(txn)) if !is_fixed(txn) => of_txn(txn, keys),
-        _ => WriteCost::storing(quota::entry_bytes(request)),
+        _ => of_fixed(request),
     }
 }
 
-/// The number of keys that the range deletions of a log entry may remove.
-pub fn deleted_keys(request: &InternalRaftRequest, keys: &impl KeyIndexReader) -> usize {
-    let mut walk = TxnWalk::default();
-    if let Some(delete) = &request.delete_range {
-        walk.add_deletion(delete);
-    } else if let Some(txn) = &request.txn {
-        walk.add(txn, keys);
+/// The cost of a log entry that does not depend on the keys.
+pub fn of_fixed(request: &InternalRaftRequest) -> WriteCost {
+    WriteCost {
+        revoked_lease: request.lease_revoke.map_or(0, |revoke| revoke.id),
+        is_remedy: request.compaction.is_some() || request.alarm.is_some(),
+        ..WriteCost::storing(quota::entry_bytes(request))
     }
+}
+
+/// The keys that the range deletions of a transaction remove, in the branches that no compare of one key rules out.
+fn possible_deletions(request: &TxnRequest, keys: &impl KeyIndexReader) -> usize {
+    let mut walk = TxnWalk::default();
+    walk.add(request, keys);
     measure(walk.deleted, keys, 0, |_| 0).keys
 }
 
@@ -265,6 +280,7 @@ fn variable(stored_bytes: usize, work_bytes: usize) -> WriteCost {
         stored_bytes,
         work_bytes: work_bytes.max(VARIABLE_BYTES_MIN),
         is_variable: true,
+        ..WriteCost::default()
     }
 }
 
@@ -272,10 +288,14 @@ fn interval<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyInterval<'a> {
     (key, RangeEnd::from_request(range_end))
 }
 
-/// Tombstones count as work and not as stored bytes, because the disk's reserve has room for all of them.
-fn deletion_work(ranges: Vec<KeyInterval<'_>>, keys: &impl KeyIndexReader) -> usize {
+/// The keys in `ranges`, and the work of deleting them. Tombstones count as work and not as stored bytes, because the
+/// disk's reserve has room for all of them.
+fn deletion_work(ranges: Vec<KeyInterval<'_>>, keys: &impl KeyIndexReader) -> (usize, usize) {
     let deleted = measure(ranges, keys, MEASURED_KEYS, <[u8]>::len);
-    deleted.keys * (RECORD_BYTES + DELETION_BYTES) + deleted.bytes
+    (
+        deleted.keys,
+        deleted.keys * (RECORD_BYTES + DELETION_BYTES) + deleted.bytes,
+    )
 }
 
 struct RangeSize {

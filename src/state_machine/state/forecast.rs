@@ -2,6 +2,7 @@
 //!
 //! Nothing replicated depends on the result: other entries may come first, and only apply decides.
 
+use crate::mvcc::index::NEWEST;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
 use crate::state::apply_quotas::planned_writes;
@@ -12,7 +13,7 @@ use crate::state::prefix_quotas::PlannedWrite;
 use crate::state::read::Records;
 use crate::state::standby::encoded::is_shrinking;
 use crate::state::{State, cost};
-use ringd_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
+use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest};
 
 struct RecentRecords(EventWindowSnapshot);
 
@@ -26,15 +27,27 @@ impl Records for RecentRecords {
     }
 }
 
+/// What a write would do as the next entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forecast {
+    /// The bytes that it would store: 0 if it is refused, or takes a branch without puts. `None` if that depends on a
+    /// value on the disk or on a range of keys, which only apply may wait for.
+    pub bytes: Option<usize>,
+    /// Whether it is known to put a key that does not exist.
+    pub creates_keys: bool,
+    /// See [`State::is_shrinking_batch`].
+    pub is_shrinking: bool,
+}
+
 impl State {
-    /// The bytes that `request` would store: 0 if it is refused, or takes a branch without puts. `None` if that
-    /// depends on a value on the disk or on a range of keys, which only apply may wait for.
-    pub fn forecast_bytes(&self, request: &InternalRaftRequest) -> Option<usize> {
-        match self.forecast(request) {
-            Ok(bytes) => bytes,
-            Err(StateError::MissingRecord(_)) => None,
-            Err(_) => Some(0),
-        }
+    pub fn forecast(&self, request: &InternalRaftRequest) -> Forecast {
+        let mut forecast = match self.try_forecast(request) {
+            Ok(forecast) => forecast,
+            Err(StateError::MissingRecord(_)) => Forecast::default(),
+            Err(_) => self.forecast_puts([]),
+        };
+        forecast.is_shrinking = self.is_shrinking_batch(request);
+        forecast
     }
 
     /// Whether `request` is a replicator's batch that a standby cluster needs in order to shrink: it puts nothing, or
@@ -47,7 +60,7 @@ impl State {
         })
     }
 
-    fn forecast(&self, request: &InternalRaftRequest) -> Result<Option<usize>, StateError> {
+    fn try_forecast(&self, request: &InternalRaftRequest) -> Result<Forecast, StateError> {
         if self.standby.is_active() {
             self.standby.admit(request, &self.lessor)?;
         }
@@ -59,7 +72,8 @@ impl State {
             let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
             let key = &put.key[..];
             let value = &value_of(put, inherited.as_ref())[..];
-            (self.quotas).has_space_for(self.keys(), std::iter::once(PlannedWrite::Put { key, value }))
+            let writes = std::iter::once(PlannedWrite::Put { key, value });
+            return Ok(self.forecast_puts(self.quotas.has_space_for(self.keys(), writes).then_some(put)));
         } else if let Some(txn) = &request.txn {
             return self.forecast_txn(txn);
         } else if let Some(grant) = &request.lease_grant {
@@ -74,22 +88,38 @@ impl State {
         } else {
             false
         };
-        let stored_bytes = || cost::of_entry(request, self.keys()).stored_bytes;
-        Ok(Some(if is_stored { stored_bytes() } else { 0 }))
+        Ok(Forecast {
+            bytes: Some(usize::from(is_stored) * cost::of_fixed(request).stored_bytes),
+            ..Forecast::default()
+        })
     }
 
-    fn forecast_txn(&self, txn: &TxnRequest) -> Result<Option<usize>, StateError> {
+    fn forecast_txn(&self, txn: &TxnRequest) -> Result<Forecast, StateError> {
         let records = RecentRecords(self.window.view());
         let comparing = TxnRangeCompareEvaluator::default();
         if has_sliced(txn) {
-            return Ok(None);
+            return Ok(Forecast::default());
         }
         let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
-        let bytes = steps.iter().map(|step| match step {
-            TxnStep::Put { request, .. } => cost::of_put(request, self.keys()).stored_bytes,
-            _ => 0,
-        });
         let is_stored = self.quotas.has_space_for(self.keys(), planned_writes(&steps));
-        Ok(Some(if is_stored { bytes.sum() } else { 0 }))
+        Ok(self.forecast_puts(steps.iter().filter_map(|step| match step {
+            TxnStep::Put { request, .. } if is_stored => Some(&**request),
+            _ => None,
+        })))
+    }
+
+    /// The forecast of a write that makes exactly these puts.
+    fn forecast_puts<'a>(&self, puts: impl IntoIterator<Item = &'a PutRequest>) -> Forecast {
+        let mut bytes = 0;
+        let mut creates_keys = false;
+        for put in puts {
+            bytes += cost::of_put(put, self.keys()).stored_bytes;
+            creates_keys |= self.keys().get(&put.key, NEWEST).is_none();
+        }
+        Forecast {
+            bytes: Some(bytes),
+            creates_keys,
+            is_shrinking: false,
+        }
     }
 }

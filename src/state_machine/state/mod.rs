@@ -50,7 +50,7 @@ pub mod delta;
 pub mod entry;
 mod error;
 pub mod features;
-mod forecast;
+pub mod forecast;
 pub mod hash;
 pub mod identity;
 mod intervals;

@@ -1,6 +1,7 @@
 //! The table of what a member may do in each of its states, and in each role of its cluster.
 //!
-//! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
+//! Connections, reads and writes depend only on the level of [`Service`], of which each state is a cause. The other
+//! rows have a cell for every state, and all have one for every role, so nothing compiles without its cells.
 //! `docs/internals/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
 //!
 //! `api::method` gives each RPC its row. A backup whose client allows stale data is a `StaleBackup`, unless the member
@@ -13,7 +14,7 @@ mod states;
 mod tests;
 
 pub use roles::ClusterRole;
-pub use states::{MemberState, MemberStates};
+pub use states::{MemberState, MemberStates, Service};
 
 /// A cell of the table, from the most to the least permissive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +57,20 @@ macro_rules! permit {
     };
 }
 
+/// The cells of a row for all states, from those for all states or for all levels of service.
+const fn by_state(cells: &[Permit]) -> [Permit; MemberState::ALL.len()] {
+    let is_by_service = cells.len() == Service::ALL.len();
+    assert!(is_by_service || cells.len() == MemberState::ALL.len());
+    let mut states = [Permit::Allowed; _];
+    let mut column = 0;
+    while column < states.len() {
+        let service = MemberState::ALL[column].service();
+        states[column] = cells[if is_by_service { service as usize } else { column }];
+        column += 1;
+    }
+    states
+}
+
 macro_rules! table {
     ($($(#[$doc:meta])* $operation:ident [$($state:ident)*] [$($role:ident)*])*) => {
         /// A row of the table: work of the log core, a kind of call, or a kind of offline command.
@@ -69,7 +84,7 @@ macro_rules! table {
         }
 
         const ROWS: [Row; Operation::ALL.len()] =
-            [$(Row { states: [$(permit!($state),)*], roles: [$(permit!($role),)*] },)*];
+            [$(Row { states: by_state(&[$(permit!($state),)*]), roles: [$(permit!($role),)*] },)*];
     };
 }
 
@@ -105,21 +120,23 @@ table! {
     /// Gives a peer its hash.
     PeerHash         [y y y y y N N N N N y y y y y y y y N y y y] [y y y y]
 
-    //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
+    // The columns are the levels of service: serving, newcomer, leaving, starting and out.
     /// Completes the handshakes of gRPC's balancers. A member that refuses waits briefly first, and then also refuses
     /// the calls that were delayed meanwhile.
-    Connect          [y w w w y N N N N N N y y y y w N N N y N N] [y y y y]
+    Connect          [y w N w N] [y y y y]
+    /// Reads or watches keys.
+    Read             [y y y w w] [y N y y]
+    /// Reads keys linearizably, or keeps a watch open. A standby cluster must also be following (safety rule 70).
+    CurrentRead      [y y y w w] [y N y N]
+    /// Changes keys, leases, users or the compact revision.
+    Write            [y y y w w] [y N N N]
+
+    //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
     /// Serves gRPC's health and reflection services.
     Probe            [y y y y y y y y y y y y y y y y y y y y y y] [y y y y]
     /// Reports its status.
     Status           [y w y w y y y y y w w y y y y y y y y y w y] [y y y y]
-    /// Reads or watches keys.
-    Read             [y w w w y w w w w w w y y y y y y y w y w w] [y N y y]
-    /// Reads keys linearizably, or keeps a watch open. A standby cluster must also be following (safety rule 70).
-    CurrentRead      [y w w w y w w w w w w y y y y y y y w y w w] [y N y N]
-    /// Changes keys, leases, users or the compact revision.
-    Write            [y w w w y w w w w w w y y y y y y y w y w w] [y N N N]
-    /// Serves any other call: membership, alarms, logins, quotas and the like.
+    /// Serves a call that concerns no keys: membership, alarms, logins, quotas and the like.
     Administer       [y w w w y w w w w w w y y y y y y y w y w y] [y y y y]
     /// Hashes the history for a client.
     Hash             [y w w w y w w w w w w y y y y y y y w y w y] [y y y y]

@@ -51,7 +51,7 @@
 //! * The commit: `store` opens the file and tracks readers, and `store::checkpoint` has the phases. `rewrite` merges
 //!   the `changes` into a tree, `builder` fills the new nodes, and `output` queues their writes.
 //! * Space: `free` allocates and reclaims pages, which `runs` keeps as sets. `store::space` manages the disk blocks.
-//!   `totals` sums the records' padding and their uncompressed size.
+//!   `totals` sums the records' stored and uncompressed sizes.
 //! * Defragmentation: `store::defragment` orders the steps, and `defragmentation` selects the pages of each.
 //! * Compression: `compression` has LZ4 and the dictionaries, and `migration` finds old, uncompressed values.
 //! * Reading: `root` looks up, `scan` and `leaf_cursor` iterate, and `boot` reads all leaves at startup. `merged_read`
@@ -135,7 +135,7 @@ pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
 pub use store::unpinned::UnpinnedCommit;
-pub use store::{Options, PageStore, PinnedCommit, PinnedSpace};
+pub use store::{Options, PageStore, PinnedCommit};
 pub use stream::{
     InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, StreamDefect,
     VerifiedPageStream,

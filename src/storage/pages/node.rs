@@ -204,19 +204,6 @@ impl<'a> Node<'a> {
         decode_leaf_entry(self.entry_bytes(index)).expect("a checked leaf")
     }
 
-    /// The bytes of a leaf's extents that hold none of its values. Entries that share an extent follow each other.
-    pub(super) fn padding_bytes(&self) -> u64 {
-        let mut last = None;
-        let mut padding = 0u64;
-        for overflow in (0..self.count()).filter_map(|index| self.leaf_entry(index).overflow) {
-            if last.replace(overflow.extent.page) != Some(overflow.extent.page) {
-                padding += overflow.extent.address().length() as u64;
-            }
-            padding = padding.saturating_sub(overflow.length.into());
-        }
-        padding
-    }
-
     /// The separator key and page reference of a child. The first child's separator is not a lower bound.
     pub(super) fn child(&self, index: usize) -> (&'a [u8], NodeRef) {
         let (key, child, _) = decode_inner_entry(self.entry_bytes(index)).expect("a checked inner node");

@@ -74,6 +74,10 @@ pub(super) struct CheckpointPageWriter {
     pub merges_extents: bool,
     /// Without it, every sparse extent of a rewritten leaf is repacked.
     pub is_superseded: Option<IsSuperseded>,
+    /// See `CheckpointInput::packs_tightly`.
+    pub packs_tightly: bool,
+    /// Whether a deleted record had a value that is long enough to be compressed.
+    pub has_deleted_large_value: bool,
     /// Whether checkpoints fall behind, so that extents grow the file with long writes.
     pub is_catching_up: bool,
     pub defragmentation: DefragmentationWork,
@@ -111,6 +115,8 @@ impl CheckpointPageWriter {
             relocate_budget: 0,
             merges_extents: false,
             is_superseded: None,
+            packs_tightly: false,
+            has_deleted_large_value: false,
             is_catching_up: false,
             defragmentation: DefragmentationWork::None,
             owners: None,

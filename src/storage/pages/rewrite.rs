@@ -6,7 +6,8 @@
 //! An extent is *sparse* if less than half of it is live, and its values are then copied into new extents. That is
 //! wasted on values that the next compaction deletes, so a sparse extent stays if many values in it or in its leaf are
 //! superseded. Deleting those rewrites the leaf again, so no such extent is forgotten. It also shrinks the leaf's
-//! values by a fixed part, and a nearly empty extent never stays, which bounds the unused space.
+//! values by a fixed part, and a nearly empty extent never stays, which bounds the unused space. A checkpoint that
+//! packs tightly leaves the shared extents of each leaf in which it deletes at least three quarters full.
 
 use super::builder::BTreeBuilder;
 use super::cache::PageCache;
@@ -22,6 +23,7 @@ use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
 use crate::limits::pages::{
     EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES, SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART,
+    UNCOMPRESSED_VALUE_MAX_BYTES,
 };
 use ringd_disk::crc::crc32c;
 
@@ -94,7 +96,7 @@ struct OverflowExtentPlan {
     superseded_bytes: usize,
     /// The index of the extent's first entry in its leaf.
     first: usize,
-    /// Whether a value changes its format, or a defragmentation drops the bytes of deleted values.
+    /// Whether a value changes its format, or the bytes of deleted values must go.
     must_repack: bool,
     action: OverflowExtentAction,
     moved: Option<ExtentRef>,
@@ -104,6 +106,11 @@ impl OverflowExtentPlan {
     /// Whether the extent can hold several values, and less than half of it is live.
     fn is_sparse(&self, tree: TreeId) -> bool {
         self.extent.may_be_shared(tree) && self.live_bytes * 2 < self.extent.pages as usize * PAGE_BYTES
+    }
+
+    /// Whether the builder would pack the extent's live values together with others.
+    fn is_packable(&self, tree: TreeId) -> bool {
+        self.extent.may_be_shared(tree) && (1..=self.live * (EXTENT_PACK_BYTES / 2)).contains(&self.live_bytes)
     }
 
     /// Whether the extent is sparse, but could wait for a later compaction.
@@ -118,6 +125,14 @@ impl OverflowExtentPlan {
             && self.live_bytes * 8 < self.extent.pages as usize * PAGE_BYTES * 7
             && entries.sum::<usize>() < CAPACITY / 2
     }
+}
+
+/// Whether the values of a leaf fill less than three quarters of the extents that they can share, and fit fewer pages.
+fn is_loose(tree: TreeId, plans: &[OverflowExtentPlan]) -> bool {
+    let packable = || plans.iter().filter(|plan| plan.is_packable(tree));
+    let live_bytes: usize = packable().map(|plan| plan.live_bytes).sum();
+    let pages: u32 = packable().map(|plan| plan.extent.pages).sum();
+    live_bytes * 4 < pages as usize * PAGE_BYTES * 3 && pages_for(live_bytes) < pages
 }
 
 /// A leaf that is being merged with its changes. The merge needs only one extent of overflow pages at a time, so it
@@ -434,7 +449,9 @@ impl BTreeRewriter {
         }
         let live_bytes: usize = plans.iter().map(|plan| plan.live_bytes).sum();
         let superseded_bytes: usize = plans.iter().map(|plan| plan.superseded_bytes).sum();
+        let is_loose = out.packs_tightly && deleted_bytes > 0 && is_loose(self.tree, &plans);
         for plan in &mut plans {
+            plan.must_repack |= is_loose && plan.is_packable(self.tree);
             let is_dying = superseded_bytes * SUPERSEDED_PART >= live_bytes
                 || plan.superseded_bytes * SUPERSEDED_PART >= plan.live_bytes;
             let stays = is_dying && plan.may_stay_sparse(self.tree);
@@ -532,9 +549,12 @@ impl BTreeRewriter {
                     keep(&entry, values.as_ref(), moved, &self.migration, &mut self.builder, out)?;
                 }
             } else if self.tree == TreeId::Records
-                && let Some(dictionary) = parse(&entry).and_then(|parsed| parsed.dictionary)
+                && let Some(deleted) = parse(&entry)
             {
-                out.values.release(dictionary);
+                out.has_deleted_large_value |= deleted.head.value_length > UNCOMPRESSED_VALUE_MAX_BYTES;
+                if let Some(dictionary) = deleted.dictionary {
+                    out.values.release(dictionary);
+                }
             }
         }
         leaf.free_extents(cache, out);

@@ -16,36 +16,49 @@ const ELEMENT_BYTES: usize = 16 + 18;
 /// The sums for some leaves, or for all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordTotals {
-    /// The bytes of the records' extents that hold no value.
-    pub padding_bytes: u64,
+    /// The keys and the values as they are stored, plus [`Self::RECORD_BYTES`] for each record.
+    pub stored_bytes: u64,
+    /// The same with uncompressed values.
+    pub plain_bytes: u64,
     /// An estimate of the leaves that the records fill in etcd's database format.
     pub exported_bytes: u64,
 }
 
 impl RecordTotals {
+    /// What a record counts beside its key and its value: the least that it takes in a leaf. So the data is never
+    /// larger than this file or than etcd's, and an alert on the file's size fires before the quota is reached.
+    pub const RECORD_BYTES: u64 = 22;
+
     pub(super) fn add_leaf(&mut self, leaf: Node<'_>) {
-        self.padding_bytes += leaf.padding_bytes();
-        self.exported_bytes += exported_bytes(leaf) as u64;
+        let records = (0..leaf.count()).filter_map(|index| parse(&leaf.leaf_entry(index)));
+        let exported = exported_bytes(records.inspect(|record| {
+            let head_bytes = Self::RECORD_BYTES + (record.head.key.len() + record.key_overflow) as u64;
+            self.stored_bytes += head_bytes + record.head.stored_length as u64;
+            self.plain_bytes += head_bytes + record.head.value_length as u64;
+        }));
+        self.exported_bytes += exported as u64;
     }
 
     pub(super) fn add(&mut self, other: RecordTotals) {
-        self.padding_bytes += other.padding_bytes;
+        self.stored_bytes += other.stored_bytes;
+        self.plain_bytes += other.plain_bytes;
         self.exported_bytes += other.exported_bytes;
     }
 
     /// Saturates, because offline tools change a store without having scanned it.
     pub(super) fn subtract(&mut self, other: RecordTotals) {
-        self.padding_bytes = self.padding_bytes.saturating_sub(other.padding_bytes);
+        self.stored_bytes = self.stored_bytes.saturating_sub(other.stored_bytes);
+        self.plain_bytes = self.plain_bytes.saturating_sub(other.plain_bytes);
         self.exported_bytes = self.exported_bytes.saturating_sub(other.exported_bytes);
     }
 }
 
 /// Packs a leaf's records as an export does, because the padding to whole pages depends on their sizes and order.
-fn exported_bytes(leaf: Node<'_>) -> usize {
+fn exported_bytes<'a>(records: impl Iterator<Item = ParsedKeyVersion<'a>>) -> usize {
     let mut closed = 0;
     let mut open = 0;
     let mut largest = 0;
-    for record in (0..leaf.count()).filter_map(|index| parse(&leaf.leaf_entry(index))) {
+    for record in records {
         let length = element_bytes(&record);
         if open > 0 && PAGE_HEADER_BYTES + open + length > LEAF_BYTES {
             closed += (PAGE_HEADER_BYTES + open).next_multiple_of(BBOLT_PAGE_BYTES);

@@ -23,6 +23,8 @@ const FLAGS: [&str; 3] = [
     "--bcrypt-cost=4",
     "--memory-budget=1GiB",
 ];
+/// A request may take twice this long. On a busy machine, the deletion of a full store outlasts the default.
+const PATIENT: &str = "--election-timeout=20000";
 const ROOT: &str = "--user=root:secret";
 
 fn status(server: &Server) -> pb::StatusResponse {
@@ -33,19 +35,18 @@ fn try_put(server: &Server, key: &str, length: usize) -> Result<pb::PutResponse,
     server.try_call(etcd::PUT, &put(key, incompressible(key, length)))
 }
 
-/// Stores values until less than `free_bytes` of the quota are left, even after a checkpoint.
-fn fill(server: &Server, members: &[Server], free_bytes: i64) {
-    let is_filled = || status(server).db_size > QUOTA_BYTES - free_bytes;
-    while !is_filled() {
-        while !is_filled() {
-            let revision = status(server).header.expect("a header").revision;
-            // Whole pages, because the size includes padding and the quota does not.
-            try_put(server, &format!("/fill/{revision}"), 13 * 8192).expect("there is space");
-        }
-        // A checkpoint leaves holes between values of this size, which count against the quota.
-        for member in members {
-            ringctl(member, "defrag").expect(0, &[]);
-        }
+/// The bytes that count against the quota.
+fn data_bytes(server: &Server) -> i64 {
+    let metrics = server.metrics();
+    let value = metrics.lines().find_map(|line| line.strip_prefix("ringd_data_bytes "));
+    value.expect("the series").parse::<f64>().expect("a number") as i64
+}
+
+/// Stores values until less than `free_bytes` of the quota are left.
+fn fill(server: &Server, free_bytes: i64) {
+    while data_bytes(server) <= QUOTA_BYTES - free_bytes {
+        let revision = status(server).header.expect("a header").revision;
+        try_put(server, &format!("/fill/{revision}"), 100_000).expect("there is space");
     }
 }
 
@@ -104,10 +105,10 @@ fn assert_refused_writes_take_no_quota(server: &Server, members: &[Server]) {
     };
     ringctl(server, "quota set /tenant/ --bytes 1000").expect(0, &[]);
     for free_bytes in [QUOTA_BYTES * 18 / 100, LARGE_BYTES as i64] {
-        fill(server, members, free_bytes);
-        let before = status(server).db_size;
+        fill(server, free_bytes);
+        let before = data_bytes(server);
         refuse_each_kind(server);
-        let after = status(server).db_size;
+        let after = data_bytes(server);
         assert!(after < before + LARGE_BYTES as i64 / 2, "from {before} to {after}");
         try_put(server, "key", 100).expect("other writes go on");
         assert_no_alarm();
@@ -192,12 +193,12 @@ fn assert_manual_clears_nospace(mut server: Server, key_length: usize, keys_min:
 
 #[test]
 fn deleting_and_compacting_clears_a_quota_that_small_values_fill() {
-    let server = Server::start(Program::Ringd, &["--quota-backend-bytes=54000000"]);
+    let server = Server::start(Program::Ringd, &["--quota-backend-bytes=54000000", PATIENT]);
     assert_manual_clears_nospace(server, 50, 200_000);
 }
 
 #[test]
 fn deleting_and_compacting_clears_a_full_index() {
-    let server = Server::subject_of_fixed_size("64MiB", &[]);
+    let server = Server::subject_of_fixed_size("64MiB", &[PATIENT]);
     assert_manual_clears_nospace(server, 100, 50_000);
 }

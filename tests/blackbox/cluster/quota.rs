@@ -42,27 +42,21 @@ fn member_disarms_its_alarm_after_another_member_did() {
     block_on(cluster.transfer_leadership(0));
     let [leader, small] = [0, SMALL].map(|member| block_on(cluster.id(member)));
     let mut number = 0;
-    // A checkpoint can show that the member has had space after all, and it then disarms its own alarm.
-    let remaining = wait::until("the member with the small quota stays full", || {
-        wait::until("that member raises NOSPACE", || {
-            number += 1;
-            let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
-            let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
-            alarms(&cluster) == Some(vec![small])
-        });
-        // The leader's alarm comes and goes while the other member still has no space.
-        for action in [
-            pb::alarm_request::AlarmAction::Activate,
-            pb::alarm_request::AlarmAction::Deactivate,
-        ] {
-            let request = etcd::alarm(action, leader, pb::AlarmType::Nospace);
-            wait::until("the alarm request is applied", || {
-                call::<pb::AlarmResponse>(&cluster, ALARM, &request).is_some()
-            });
-        }
-        alarms(&cluster).filter(|alarms| !alarms.is_empty())
+    wait::until("the member with the small quota raises NOSPACE", || {
+        number += 1;
+        let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
+        let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
+        alarms(&cluster) == Some(vec![small])
     });
-    assert_eq!(remaining, [small]);
+    // The leader's alarm comes and goes while the other member still has no space.
+    for action in [
+        pb::alarm_request::AlarmAction::Activate,
+        pb::alarm_request::AlarmAction::Deactivate,
+    ] {
+        let request = etcd::alarm(action, leader, pb::AlarmType::Nospace);
+        call::<pb::AlarmResponse>(&cluster, ALARM, &request).expect("the alarm request is applied");
+    }
+    assert_eq!(alarms(&cluster), Some(vec![small]));
 
     let delete = etcd::delete_range("key", "kez");
     let deleted: pb::DeleteRangeResponse = call(&cluster, DELETE_RANGE, &delete).expect("a deletion");

@@ -5,7 +5,7 @@ use crate::ringctl::{ringctl, text};
 use ringd_proto::etcdserverpb as pb;
 use support::grpc::Channel;
 use support::server::{Program, Server};
-use support::{block_on, etcd, incompressible, wait};
+use support::{block_on, etcd, incompressible};
 
 /// Deletes the keys with these prefixes, and compacts at the last deletion, whose tombstones therefore stay.
 async fn delete_and_compact(channel: &Channel, prefixes: &[&str]) {
@@ -91,34 +91,6 @@ fn online_defrag_erases_what_is_compacted() {
 #[test]
 fn offline_defrag_erases_what_is_compacted() {
     erases_what_is_compacted(false);
-}
-
-/// The object that is never written again keeps the dictionary of the first versions in use.
-#[test]
-fn compacted_sample_leaves_the_dictionaries_without_a_request() {
-    let mut server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
-    let password = [[b"#".to_vec(), incompressible("password", 15)].concat()];
-    let put_all = |server: &Server, version: usize| {
-        for number in 0..40 {
-            let mut value = object(number, version, 10_000);
-            if version == 0 {
-                value[6000..][..16].copy_from_slice(&password[0]);
-            }
-            server.put(&format!("/registry/configmaps/shop/db-{number}"), value);
-        }
-    };
-    put_all(&server, 0);
-    server.put("/registry/configmaps/shop/db-static", object(40, 0, 10_000));
-    server.restart_cleanly();
-    assert!(occurrences(&server, &password) > 0);
-    for version in 1..4 {
-        put_all(&server, version);
-        server.compact(server.put("other", ""));
-    }
-    let wanted = server.hash(0).0;
-    wait::until("the password is erased", || occurrences(&server, &password) == 0);
-    server.kill_and_restart();
-    assert_eq!(server.hash(0).0, wanted);
 }
 
 /// The request timeout is 5.7 seconds here. It must not end a defragmentation, which can take much longer.

@@ -38,12 +38,6 @@ fn backup_survives_rewrites(server: &Server) -> bool {
 }
 
 #[test]
-fn rule_8_slow_backup_is_ended_before_the_quota_refuses_a_write() {
-    let server = Server::start(Program::Ringd, &["--quota-backend-bytes=67108864", "--unsafe-no-fsync"]);
-    assert!(!backup_survives_rewrites(&server));
-}
-
-#[test]
 fn rule_8_slow_backup_is_ended_before_the_disk_refuses_a_write() {
     let Some(mount) = MountedFileSystem::tmpfs(110 << 20) else {
         return;
@@ -53,10 +47,7 @@ fn rule_8_slow_backup_is_ended_before_the_disk_refuses_a_write() {
 }
 
 #[test]
-fn rule_8_slow_backup_completes_where_there_is_room() {
-    let server = Server::start(
-        Program::Ringd,
-        &["--quota-backend-bytes=134217728", "--unsafe-no-fsync"],
-    );
+fn rule_8_slow_backup_takes_nothing_from_the_quota() {
+    let server = Server::start(Program::Ringd, &["--quota-backend-bytes=67108864", "--unsafe-no-fsync"]);
     assert!(backup_survives_rewrites(&server));
 }

@@ -24,7 +24,8 @@ fn data_that_nearly_fills_the_quota_in_etcd_is_imported_and_written_without_nosp
             channel.defragment().await;
             channel.status().await.db_size
         });
-        let quota = format!("--quota-backend-bytes={}", size + size / 20);
+        let quota_bytes = size + size / 20;
+        let quota = format!("--quota-backend-bytes={quota_bytes}");
         imported.stop();
         imported.set_arguments(&[&quota]);
         switch_to_ringd(&mut imported);
@@ -36,7 +37,10 @@ fn data_that_nearly_fills_the_quota_in_etcd_is_imported_and_written_without_nosp
         written.with_channel(async |channel| {
             channel.defragment().await;
             channel.put("more", "").await;
-            let excess = channel.try_put("excess", incompressible(0, 1_450_000)).await;
+            let mut excess = Ok(Default::default());
+            for number in 0..=(quota_bytes as usize - keys * (8 + value_bytes)) / 100_000 {
+                excess = channel.try_put("excess", incompressible(number, 100_000)).await;
+            }
             assert!(excess.is_err_and(|status| status.message.contains("database space exceeded")));
         });
     }

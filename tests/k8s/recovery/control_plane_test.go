@@ -1,7 +1,7 @@
 // Package recovery deletes namespaces on a real control plane, and brings them back with ringctl while the controllers
-// run. It also moves a control plane's store to a standby cluster, runs a trial beside its etcd, and limits a runaway
-// client. It needs kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is
-// skipped without that variable.
+// run. It also moves a control plane's store to a standby cluster, runs a trial beside its etcd, limits a runaway
+// client, and fills the quota. It needs kube-apiserver, kube-controller-manager and kubectl in the directory
+// KUBERNETES_BINARIES, and is skipped without that variable.
 package recovery
 
 import (
@@ -69,12 +69,13 @@ func startControlPlane(t *testing.T) *controlPlane {
 }
 
 // newControlPlane starts only the store.
-func newControlPlane(t *testing.T) *controlPlane {
+func newControlPlane(t *testing.T, flags ...string) *controlPlane {
 	binaries := os.Getenv("KUBERNETES_BINARIES")
 	if binaries == "" {
 		t.Skip("KUBERNETES_BINARIES is not set; scripts/soak recovery runs this test")
 	}
-	p := &controlPlane{t: t, binaries: binaries, directory: t.TempDir(), endpoint: cluster.Start(t, 1)[0].Address}
+	endpoint := cluster.Start(t, 1, flags...)[0].Address
+	p := &controlPlane{t: t, binaries: binaries, directory: t.TempDir(), endpoint: endpoint}
 	p.address, p.token = launcher.Reserve(t), rand.Text()
 	p.write("kubeconfig", fmt.Sprintf(kubeconfig, p.address, p.token))
 	p.write("tokens", p.token+",admin,admin,system:masters\n")

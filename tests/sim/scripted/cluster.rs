@@ -180,7 +180,7 @@ fn members_join_and_leave_despite_a_disk_error_and_a_clock_jump() {
 fn rule_69_refusal_for_one_members_full_disk_is_detected() {
     // The first puts exceed what the member has preallocated, and no checkpoint makes room while they may wait.
     assert_detected(Server(ImposesOwnLimit), "makes no progress", &[ShortLogs], &[
-        FillDisk(1), StallCheckpoints(1, 800), ExpectPuts(1, 500_000, 200), ExpectPuts(2, 15_000, 200),
+        FillDisk(1), StallCheckpoints(1, 800), ExpectPuts(1, 1_000_000, 200), ExpectPuts(2, 15_000, 200),
     ]);
 }
 

@@ -110,17 +110,6 @@ fn write_above_the_quota_is_detected() {
     assert_detected(QuotaIgnored, "the quota was exhausted", SmallQuota, &steps);
 }
 
-/// The deleted values leave free pages at the start of the file, too few to move others there.
-#[test]
-fn quota_that_exempts_pages_without_a_reader_is_detected() {
-    let store = |key| Store { key, bytes: 100_000 };
-    let delete = Request(1, Op::Delete { key: "key".into(), end: Some("key0005".into()) });
-    let mut steps = Vec::from_iter((0..32).map(store));
-    steps.extend([Checkpoint(1), delete, Quiesce, Compact, Checkpoint(1)]);
-    steps.extend((32..52).map(store));
-    assert_detected_without_readers(Server(OverstatesReaders), "the quota was exhausted", &steps);
-}
-
 /// No more than two values are uncompacted at any time.
 #[test]
 fn alarm_for_writes_that_outrun_a_checkpoint_is_detected() {
@@ -139,13 +128,13 @@ fn refusal_just_before_a_segment_is_removed_is_detected() {
     ]);
 }
 
-/// The last put waits for the checkpoint, because the earlier ones have taken half of the quota.
+/// The last put waits for the checkpoint, because it does not fit beside the earlier ones.
 #[test]
 fn write_behind_a_stalled_checkpoint_is_refused_with_too_many_requests() {
     assert_passes(SmallQuota, &[
         StallDisk(1, 100), StallCheckpoints(1, 10_000), Run(1_000),
-        Put(1, 1_100_000), Quiesce, Put(1, 1_100_000), Quiesce,
-        Put(1, 1), Until(|stats| stats.overload_refusals > 0),
+        Put(1, 1_100_000), Quiesce, Put(1, 1_100_000), Quiesce, Put(1, 1_100_000), Quiesce,
+        Put(1, 1_100_000), Until(|stats| stats.overload_refusals > 0),
     ]);
 }
 

@@ -95,6 +95,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
             },
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
+            protects_space: false,
             compaction_pace: Default::default(),
             disk: None,
         },

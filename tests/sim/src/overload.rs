@@ -68,7 +68,7 @@ pub struct OverloadStats {
     pub applied: u64,
     pub pauses: u64,
     /// Writes that waited, by `WaitReason`.
-    pub waits: [u64; 4],
+    pub waits: [u64; ringd_flow::WaitReason::NAMES.len()],
 }
 
 struct Connection {

@@ -191,11 +191,6 @@ impl SimulatedWatchers {
         self.cache = PageCache::for_requests(bytes);
     }
 
-    /// The generation of the checkpoint whose pages the watches hold.
-    pub fn held_generation(&self) -> Option<u64> {
-        self.loading.as_ref().map(|(view, _)| view.pages.generation())
-    }
-
     /// Reconnects all clients after a startup.
     pub fn restarted(&mut self, core: &LogCore, now: Duration) {
         let view = published(core);

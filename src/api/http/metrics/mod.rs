@@ -15,6 +15,7 @@ mod quotas;
 mod requests;
 mod ringd;
 mod scrub;
+mod space;
 mod tls;
 mod watches;
 

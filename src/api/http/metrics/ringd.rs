@@ -41,6 +41,7 @@ pub(super) fn put(text: &mut MetricsText, settings: &ApiSettings, status: Option
     if let Some(status) = status {
         put_group_commits(text, status);
         put_deltas(text, status);
+        super::space::put(text, status, settings.member.log_core_epoch.elapsed());
         put_write_time(text, &status.write_time);
         let help = "A slightly high estimate of the size of a snapshot, which has the data and its history in etcd's \
                     uncompressed format.";

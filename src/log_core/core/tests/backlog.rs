@@ -50,7 +50,7 @@ impl<D: Disk> LogCoreHarness<D> {
         tokens.collect()
     }
 
-    fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.core.state().readable().revision
     }
 }

@@ -85,12 +85,13 @@ fn sparse_extents_are_repacked_unless_their_values_are_superseded() {
         }
         harness.apply(request);
         harness.pass(CHECKPOINT_INTERVAL);
-        let dead_values = harness.core.pages().totals.padding_bytes as usize / VALUE.len();
-        assert_eq!(dead_values >= 60, is_superseded, "{dead_values}");
+        let dead_values =
+            |store: &pages::PageStore| (store.size_in_use() - store.totals.stored_bytes) as usize / VALUE.len();
+        assert_eq!(dead_values(harness.core.pages()) >= 60, is_superseded);
         harness.put("later", b"");
         harness.apply(compaction(&harness));
         harness.pass(CHECKPOINT_INTERVAL);
-        assert!(harness.core.pages().totals.padding_bytes < 10 * VALUE.len() as u64);
+        assert!(dead_values(harness.core.pages()) < 15);
     }
 }
 

@@ -5,7 +5,7 @@ use ringd_disk::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_storage::pages::DefragmentationError;
 use rustix::io::Errno;
 
-const SECRET: &[u8] = b"correct horse battery staple";
+pub(super) const SECRET: &[u8] = b"correct horse battery staple";
 const TOKEN: u64 = u64::MAX;
 
 fn small() -> BootOptions {
@@ -37,7 +37,7 @@ fn fragmented() -> LogCoreHarness<FaultyDisk> {
     harness
 }
 
-fn has_secret(harness: &mut LogCoreHarness<FaultyDisk>) -> bool {
+pub(super) fn has_secret(harness: &mut LogCoreHarness<FaultyDisk>) -> bool {
     let mut bytes = vec![0; 64 << 20];
     let contents = harness.disk.durable_contents(harness.core.pages().path()).unwrap();
     let length = contents.read(0, &mut bytes);

@@ -67,7 +67,10 @@ pub(super) fn proposal(token: u64, request: &InternalRaftRequest, stored_bytes: 
         id: token,
         payload: request.encode_to_vec().into(),
         delta: None,
-        cost: ringd_flow::WriteCost::storing(stored_bytes),
+        cost: ringd_flow::WriteCost {
+            stored_bytes,
+            ..ringd_state_machine::state::cost::of_fixed(request)
+        },
         deadline: None,
         flow: None,
         based_on: None,

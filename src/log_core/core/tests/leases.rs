@@ -113,3 +113,33 @@ fn mass_expiry_on_a_stalled_disk_fills_no_queue_and_holds_no_renewal() {
     (0..100).for_each(|_| harness.pass(Duration::from_millis(1)));
     assert_eq!(harness.core.state().lessor().len(), 1);
 }
+
+#[test]
+fn lease_whose_keys_exceed_the_memory_neither_is_revoked_nor_expires_until_some_are_deleted() {
+    let mut boot = boot();
+    (boot.options.memory.entry_peak_max, boot.options.memory.unstored_max) = (0, 64 << 10);
+    boot.options.memory.checkpoint_at = 16 << 10;
+    let mut harness = LogCoreHarness::start(ringd_disk::faulty::FaultyDisk::new(1), boot);
+    harness.apply(grant_entry(5, 10));
+    for key in 0..2000 {
+        harness.apply(put_entry(PutRequest {
+            lease: 5,
+            ..put_request(format!("{key:04}"), "")
+        }));
+    }
+    let revoke = InternalRaftRequest {
+        lease_revoke: Some(ringd_proto::etcdserverpb::LeaseRevokeRequest { id: 5 }),
+        ..Default::default()
+    };
+    assert_eq!(
+        harness.request(revoke, 0).err(),
+        Some(RequestDropReason::DeletesTooMuch)
+    );
+    (0..30).for_each(|_| harness.pass(Duration::from_secs(1)));
+    for hundred in 0..19 {
+        harness.apply(delete_entry(format!("{hundred:02}"), format!("{:02}", hundred + 1)));
+    }
+    assert!(harness.revision_of("1999").is_some());
+    (0..30).for_each(|_| harness.pass(Duration::from_secs(1)));
+    assert_eq!(harness.revision_of("1999"), None);
+}

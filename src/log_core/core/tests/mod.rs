@@ -9,6 +9,7 @@ mod entries;
 mod full_disk;
 mod full_disk_recovery;
 mod headroom;
+mod history;
 mod idle;
 mod leases;
 mod logged;
@@ -97,6 +98,7 @@ fn boot() -> BootOptions {
             },
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
+            protects_space: true,
             compaction_pace: Default::default(),
             disk: None,
         },

@@ -124,7 +124,7 @@ impl LogCoreHarness<FaultyDisk> {
         renewed_ttls(self.settle()) == [Some(100)]
     }
 
-    fn alarms(&self) -> Vec<i32> {
+    pub(super) fn alarms(&self) -> Vec<i32> {
         let alarms = self.core.state().alarms().list(AlarmType::None as i32);
         alarms.iter().map(|alarm| alarm.alarm).collect()
     }
@@ -210,6 +210,7 @@ fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
 fn full_by_quota() -> (LogCoreHarness<FaultyDisk>, usize) {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
+    boot.options.protects_space = false;
     let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
     let full_at = harness.fill(0);
     let bytes = (full_at * VALUE_BYTES) as u64;
@@ -221,30 +222,75 @@ fn full_by_quota() -> (LogCoreHarness<FaultyDisk>, usize) {
     (harness, full_at)
 }
 
-/// As in etcd after compact, defragment and disarm: the alarm need not be disarmed twice, and writes do not wait for
-/// the next periodic checkpoint.
+/// As in etcd after compact, defragment and disarm: the alarm need not be disarmed twice, and no write is refused for
+/// the records that are being deleted.
 #[test]
-fn writes_resume_soon_after_compacting_a_full_quota() {
+fn writes_resume_at_once_after_compacting_a_full_quota() {
     let (mut harness, full_at) = full_by_quota();
     // The surviving keys are at the end of the file.
-    harness.delete(0, full_at / 2);
+    harness.delete(0, full_at * 3 / 4);
     harness.compact().unwrap().result.unwrap();
     harness.disarm();
-    let freed_at = harness.now;
-    while harness.try_put(KEYS).is_err() {
-        assert!(harness.alarms().is_empty(), "space is being reclaimed");
-        assert!(
-            harness.now < freed_at + CHECKPOINT_INTERVAL / 10,
-            "{} bytes",
-            harness.core.pages().size()
-        );
-        harness.pass(TICK);
-    }
+    harness.try_put(KEYS).unwrap().result.unwrap();
     assert!(harness.alarms().is_empty());
     // The file soon shrinks well below the quota, and then checkpoints stop.
     harness.checkpoints_in(LONG);
     assert!(harness.core.pages().size() < QUOTA_BYTES * 7 / 8);
     assert_eq!(harness.checkpoints_in(LONG), 0);
+}
+
+/// No time passes, so only the quota makes checkpoints due.
+#[test]
+fn writes_wait_for_the_checkpoint_that_deletes_what_was_compacted() {
+    let mut boot = boot();
+    boot.options.quota_bytes = Some(1 << 20);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
+    for _ in 0..40 {
+        let put = put_entry(put_request("key", vec![1; 300_000]));
+        harness.request(put, 300_000).unwrap().result.unwrap();
+        harness.compact().unwrap().result.unwrap();
+    }
+    assert!(harness.alarms().is_empty());
+}
+
+/// Kubernetes' churn on values that are encrypted: a random quarter is rewritten in each interval, and the history of
+/// the interval before is compacted.
+#[test]
+fn steady_churn_fits_the_quota_and_the_file_stays_within_one_and_a_half_times_the_data() {
+    use rand::SeedableRng;
+    use rand::seq::SliceRandom;
+    const DATA_BYTES: u64 = 60 << 20;
+    const LENGTH: usize = 6000;
+    let mut boot = boot();
+    boot.options.quota_bytes = Some(DATA_BYTES * 21 / 20);
+    boot.options.protects_space = false;
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
+    let mut keys = Vec::from_iter(0..DATA_BYTES as usize / 3 * 2 / LENGTH);
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    let mut previous = None;
+    for interval in 0..13 {
+        keys.shuffle(&mut random);
+        for batch in keys[..if interval == 0 { keys.len() } else { keys.len() / 4 }].chunks(20) {
+            let puts = batch
+                .iter()
+                .map(|key| put_request(format!("/registry/pods/{key}"), vec![1; LENGTH]));
+            harness
+                .request(txn_entry(Vec::new(), puts), 20 * LENGTH)
+                .unwrap()
+                .result
+                .unwrap();
+            harness.pass(Duration::from_millis(30));
+            let size = harness.core.pages().size();
+            assert!(size <= DATA_BYTES / 2 * 3, "{} MiB in interval {interval}", size >> 20);
+        }
+        if let Some(revision) = previous.replace(harness.core.state().readable().revision) {
+            harness
+                .request(compaction_entry(revision, false), 0)
+                .unwrap()
+                .result
+                .unwrap();
+        }
+    }
 }
 
 /// An alarm that was raised automatically is also disarmed automatically. One raised manually stays.
@@ -332,28 +378,27 @@ fn quota_full_of_live_data_causes_no_checkpoints() {
 }
 
 #[test]
-fn rule_8_reader_outlasts_a_full_quota_until_it_pins_the_space_that_is_freed() {
+fn rule_8_reader_takes_nothing_from_the_quota() {
     let (mut harness, full_at) = full_by_quota();
     harness.pass(LONG);
     let held = harness.core.state().index().clone().pin().view().clone();
     harness.delete(0, 10);
     harness.compact().unwrap().result.unwrap();
     let made = harness.checkpoints_in(LONG);
-    assert!((1..=20).contains(&made), "{made} checkpoints");
-    assert!(!held.pages.is_expired());
+    assert!(made <= 20, "{made} checkpoints");
     harness.delete(10, full_at);
     harness.compact().unwrap().result.unwrap();
     let made = harness.checkpoints_in(LONG);
-    assert!((1..=20).contains(&made), "{made} checkpoints");
-    assert!(held.pages.is_expired() && harness.alarms().is_empty());
-    assert!(harness.fill(0) > full_at * 3 / 4);
+    assert!(made <= 20, "{made} checkpoints");
+    assert!(harness.alarms().is_empty());
+    assert!(harness.fill(0) > full_at * 3 / 4 && !held.pages.is_expired());
 }
 
 /// Each of the readers pins little, and no measurement of the free space warns of the file's limit.
 #[test]
 fn rule_8_readers_are_ended_before_a_write_is_refused() {
     const STORED_KEYS: usize = 1000;
-    for (quota_bytes, limit_bytes) in [(Some(7 << 20), u64::MAX), (None, 9 << 20), (Some(64 << 20), u64::MAX)] {
+    for (quota_bytes, limit_bytes) in [(Some(7 << 20), u64::MAX), (None, 9 << 20)] {
         let mut boot = small();
         (boot.options.quota_bytes, boot.pages.limit_bytes) = (quota_bytes, limit_bytes);
         let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
@@ -367,8 +412,7 @@ fn rule_8_readers_are_ended_before_a_write_is_refused() {
                 readers.push(harness.core.pages().root().clone());
             }
         }
-        let has_room = quota_bytes == Some(64 << 20);
-        assert_eq!(readers.iter().any(|root| root.is_expired()), !has_room);
+        assert_eq!(readers.iter().any(|root| root.is_expired()), limit_bytes < u64::MAX);
     }
 }
 

@@ -30,7 +30,7 @@ impl Membership {
         let may_lead = states.allows(Operation::Lead);
         let node = cx.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
-            storage.log_as_learner(space.lacks);
+            storage.space_mut().log_as_learner(space.lacks);
         }
         let declines_leadership = !may_lead || storage.stall().fails_requests();
         self.autopilot.set_condition(space, declines_leadership);

@@ -142,7 +142,7 @@ impl<V> PinnedIndex<'_, V> {
     }
 
     /// Visits, in order, the keys from `start` to `end` that are live at `at_main`, until `visit` breaks or the slice
-    /// ends ([`crate::limits::INDEX_SLICE_ENTRIES`] keys, including deleted ones).
+    /// ends ([`crate::limits::INDEX_SLICE_ENTRIES`] keys, of which deleted ones count only at an older revision).
     ///
     /// Returns `None` at the end of the range, and otherwise the start of the next slice, to be read under a new pin.
     /// The key at which `visit` broke counts as visited.

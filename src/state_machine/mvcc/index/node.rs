@@ -181,6 +181,17 @@ impl LeafTreeNode {
     pub(super) fn live_between(&self, from: usize, to: usize) -> u64 {
         u64::from((self.live & below(to) & !below(from)).count_ones())
     }
+
+    /// Those of the `positions` whose keys may be live at a revision.
+    pub(super) fn maybe_live(&self, positions: Range<usize>, at_main: i64) -> impl Iterator<Item = usize> + Clone {
+        let live = if self.changed <= at_main { self.live } else { u64::MAX };
+        let mut bits = live & below(positions.end) & !below(positions.start);
+        std::iter::from_fn(move || {
+            let at = bits.lowest_one()?;
+            bits &= bits - 1;
+            Some(at as usize)
+        })
+    }
 }
 
 /// A mask of the bits below `at`.

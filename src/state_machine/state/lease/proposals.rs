@@ -20,6 +20,11 @@ impl State {
         expired
     }
 
+    /// Gives a lease that has expired its TTL again, in place of its revocation.
+    pub fn keep_expired_lease(&mut self, id: i64, expired_at: Duration) {
+        self.lessor.refresh(id, expired_at);
+    }
+
     /// Returns at most `max` lease checkpoints for the leader to propose. That of a frozen lease is cleared, because
     /// its holder renews it in another cluster.
     pub fn due_lease_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {

@@ -61,14 +61,17 @@ impl Member {
 
     /// Applies a request, and checks that the forecast was right about whether it stores anything.
     pub(super) fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
-        let forecast = self.state.forecast_bytes(request);
+        let forecast = self.state.forecast(request);
         let next = self.state.readable().revision + 1;
         let outcome = self.fetch_and_apply(request);
-        if let Some(bytes) = forecast.filter(|_| request.standby.is_none()) {
+        if let Some(bytes) = forecast.bytes.filter(|_| request.standby.is_none()) {
             let window = self.state.window().view();
             let has_put = window.scan(Revision::new(next, 0)).any(|record| !record.tombstone);
             let has_lease = matches!(outcome.result, Ok(outcome::ApplyResponse::LeaseGrant { .. }));
             assert_eq!(bytes > 0, has_put || has_lease, "{request:?}: {outcome:?}");
+            let mut records = window.scan(Revision::new(next, 0));
+            let has_created = records.any(|record| !record.tombstone && record.fields().version == 1);
+            assert!(!forecast.creates_keys || has_created, "{request:?}: {outcome:?}");
         }
         outcome
     }

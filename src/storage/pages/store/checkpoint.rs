@@ -11,9 +11,9 @@
 //! upkeep of a defragmentation's map.
 //!
 //! New records wait for a checkpoint's deletions, so a large compaction is spread over many checkpoints. Each deletes
-//! at most 65 536 records plus twice as many as it adds, and stops deleting after 4096 pages written or 512 disk reads.
-//! On a full disk only the limit on pages applies. The limit on reads is also lifted while an earlier compaction is
-//! still being deleted. The log core decides how far apart these checkpoints are.
+//! at most 65 536 records plus twice as many as it adds, and stops deleting after 512 to 4096 pages written or 512 disk
+//! reads. On a full disk only the limit on pages applies. The limit on reads is also lifted while an earlier compaction
+//! is still being deleted. The log core decides how far apart these checkpoints are.
 
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, RECLAIM_UNIT_RUNS,
@@ -39,8 +39,11 @@ use ringd_disk::buffer::AlignedBuffer;
 use ringd_disk::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use std::collections::BTreeMap;
 
-/// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
+/// The most pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 const DELETE_PAGES: u32 = 4096;
+/// Deletes that are in no hurry write at most this part (1/N) of the used pages, since the pages that they replace stay
+/// for two more commits.
+const DELETE_PAGES_PART: u32 = 16;
 /// Pages relocated towards the start of the file by one checkpoint.
 pub(crate) const RELOCATE_PAGES: u32 = 512;
 
@@ -62,6 +65,8 @@ pub struct CheckpointInput {
     /// Lets the deletes leave values in sparse extents if a later compaction will delete them too. That saves copying
     /// them, and takes more space until then.
     pub is_superseded: Option<IsSuperseded>,
+    /// Whether the deletes repack the values of each leaf that fill less than three quarters of their extents.
+    pub packs_tightly: bool,
     /// Changes to the metadata trees (leases, users, ...).
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The revisions, applied index and membership as of the checkpoint's raft index.
@@ -94,6 +99,7 @@ impl CheckpointInput {
             deletes_all: false,
             delete_reads_max: None,
             is_superseded: None,
+            packs_tightly: false,
             trees: BTreeMap::new(),
             fields,
             urgent: false,
@@ -135,6 +141,8 @@ pub struct DurableCheckpoint {
     pub root: Root,
     /// Record deletions that were not applied; the caller must pass them to the next checkpoint.
     pub remaining_deletes: Vec<RecordId>,
+    /// Whether it has deleted a value of which a dictionary may have a sample.
+    pub has_deleted_large_value: bool,
     /// The bytes that the checkpoint wrote.
     pub written_bytes: u64,
 }
@@ -379,7 +387,8 @@ impl PageStore {
             (false, true) => (self.options.reserve_pages / 8)
                 .min(self.space.usable_pages() / 4)
                 .clamp(8, DELETE_PAGES),
-            (false, false) => DELETE_PAGES,
+            (false, false) if cut.delete_reads_max.is_none() => DELETE_PAGES,
+            (false, false) => (self.space.used_pages() / DELETE_PAGES_PART).clamp(RELOCATE_PAGES, DELETE_PAGES),
         };
         (self.was_urgent, self.unplaced_pages) = (cut.urgent, 0);
         let journal = self.space.journal(cut.urgent, below);
@@ -390,6 +399,7 @@ impl PageStore {
         // The page that made the last checkpoint abort may be one that only merging reads.
         out.merges_extents = !cut.urgent && !self.has_aborted;
         out.is_superseded = cut.is_superseded;
+        out.packs_tightly = cut.packs_tightly;
         out.owners = self.defragmentation.is_some().then(Vec::new);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
@@ -830,6 +840,7 @@ impl PageStore {
         CheckpointProgress::Committed(DurableCheckpoint {
             root: self.root.clone(),
             remaining_deletes,
+            has_deleted_large_value: out.has_deleted_large_value,
             written_bytes,
         })
     }

@@ -9,7 +9,7 @@
 //!
 //! * **The result** is at most 1.1 times the size in use, for any mix of sizes; a file of less than 1 MiB can keep a
 //!   few more free pages. Concurrent writes and compactions make new holes, and the file slides at most three times.
-//! * **Disk space** is borrowed for about three steps, first from the reserve. The quota does not count it.
+//! * **Disk space** is borrowed for about three steps, first from the reserve.
 //! * **On a full disk** steps are smaller, and each that runs out of space halves the next. Writes are not refused for
 //!   that. If eight fail while packing, the phase is skipped with a warning, and the holes stay; their blocks are
 //!   already back in the file system. If eight fail in the sweep, the defragmentation fails. Erasing needs no space,
@@ -78,9 +78,6 @@ pub(in crate::pages) struct Defragmentation {
     waiting_since_ms: Option<u64>,
     /// Steps of this phase that ran out of space. Each halves the later ones.
     aborts: u32,
-    /// The free bytes that the database size included at the start. It includes no more until the end, or the space
-    /// that the steps borrow could exhaust the quota.
-    pub free_bytes_max: u64,
 }
 
 impl Defragmentation {
@@ -164,7 +161,6 @@ impl PageStore {
             is_step_running: false,
             waiting_since_ms: None,
             aborts: 0,
-            free_bytes_max: self.size().saturating_sub(self.size_in_use()),
         })
     }
 

@@ -101,15 +101,6 @@ pub struct PinnedCommit {
     pub held_bytes: u64,
 }
 
-/// The space that all readers of older commits take together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PinnedSpace {
-    /// The bytes that would be reusable without them.
-    pub bytes: u64,
-    /// By how much they enlarge the file: those bytes, and the free ones that a pinned page keeps from being truncated.
-    pub file_bytes: u64,
-}
-
 pub(super) struct PublishedCommitRoot {
     pub generation: u64,
     pub root: Weak<CommittedRootData>,
@@ -507,23 +498,11 @@ impl PageStore {
         .collect()
     }
 
-    /// The space that the readers of older commits take.
-    pub fn pinned_space(&mut self) -> PinnedSpace {
+    /// The bytes that would be reusable without the readers of older commits.
+    pub fn pinned_bytes(&mut self) -> u64 {
         let live = self.live();
-        let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
-        let used_end = roots.map(|root| root.highest + 1).max().unwrap_or(FIRST_DATA_PAGE);
-        let mut pages = 0;
-        let mut among_used = 0;
-        let mut end = used_end;
-        for run in self.space().pinned(self.older_generation, &live) {
-            pages += run.len() as u64;
-            among_used += u64::from(run.end.min(used_end).saturating_sub(run.start));
-            end = end.max(run.end);
-        }
-        PinnedSpace {
-            bytes: pages * PAGE_BYTES as u64,
-            file_bytes: (among_used + u64::from(end - used_end)) * PAGE_BYTES as u64,
-        }
+        let runs = self.space().pinned(self.older_generation, &live);
+        runs.map(|run| (run.len() * PAGE_BYTES) as u64).sum()
     }
 
     /// Releases a commit that readers still hold; their reads fail with `Expired` from now on.
@@ -584,9 +563,6 @@ impl PageStore {
         let reserved = space.reserve.min(space.available.pages() - tail);
         let bytes = |pages: u32| u64::from(pages) * PAGE_BYTES as u64;
         self.sizes = (bytes(space.file_pages - tail - reserved), space.used_bytes());
-        if let Some(job) = &self.defragmentation {
-            self.sizes.0 = self.sizes.0.min(self.sizes.1 + job.free_bytes_max);
-        }
     }
 }
 

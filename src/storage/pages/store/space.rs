@@ -16,14 +16,13 @@
 //! When a fifth of the pages below the last used one are free, a checkpoint moves pages from the end of the file into
 //! the holes (the *highest page* of inner entries leads to them), at most half of the free pages beyond the reserve.
 //! Then free pages beyond the reserve and some headroom are truncated from the file, and holes are punched in long free
-//! runs, both within a bound for each checkpoint. So the reserve ends up after the used pages. The quota counts the
-//! file up to its last used page, without the reserve. This size approaches the size in use by at most 4 MiB of moved
-//! pages per checkpoint. An idle member runs checkpoints for this only near its quota or after a migration. It stops at
-//! a value that fits into no hole; only a defragmentation closes those.
+//! runs, both within a bound for each checkpoint. So the reserve ends up after the used pages. The database size is
+//! the file up to its last used page, without the reserve. It approaches the size in use by at most 4 MiB of moved
+//! pages per checkpoint. It stops at a value that fits into no hole; only a defragmentation closes those.
 //!
 //! Truncating and punching wait while heavy writes continue (about 2 MiB/s), unless a defragmentation asks for them.
 //! Those writes would fill the space again, a punch locks the file against reads, and its discards can stall the disk.
-//! Unless space is short, moving pages then waits too, until three fifths of them are free.
+//! Unless the disk is full, moving pages then waits too, until three fifths of them are free.
 //!
 //! # The reserve
 //!
@@ -97,9 +96,11 @@ pub(in crate::pages) struct SpaceManagement {
 }
 
 impl PageStore {
-    /// Whether the last checkpoint kept spare pages because of heavy writes. An empty one would release them.
-    pub fn is_release_deferred(&self) -> bool {
-        self.keeps_free_pages && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
+    /// The free bytes whose blocks the last checkpoint has kept for heavy writes. Those of an idle member release them.
+    pub fn kept_bytes(&self) -> u64 {
+        let is_kept = self.keeps_free_pages || self.planned_headroom > 0;
+        let pages = self.headroom_pages().saturating_sub(HEADROOM_PAGES);
+        u64::from(is_kept) * u64::from(pages) * PAGE_BYTES as u64
     }
 
     /// Keeps `bytes` more preallocated beyond the reserve, for any checkpoint to use. If that is more than before, an

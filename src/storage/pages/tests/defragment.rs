@@ -152,12 +152,12 @@ fn any_mix_of_sizes_is_packed_within_a_tenth_using_little_extra_space() {
         }
         fixture.delete(|record| record.id.main % 3 == 0);
         let end = |store: &PageStore| u64::from(store.space.file_pages) * PAGE_BYTES as u64;
-        let size = fixture.store.size();
+        let data = fixture.store.totals.stored_bytes;
         let before = end(&fixture.store);
         let between = |fixture: &mut Fixture<MemoryDisk>| {
             assert!(end(&fixture.store) <= before + 8 * MIB, "seed {seed}: the file grew");
             assert!(
-                fixture.store.size() <= size + size / 50,
+                fixture.store.totals.stored_bytes <= data,
                 "seed {seed}: the quota counts more"
             );
         };

@@ -124,7 +124,7 @@ fn no_holes_are_punched_until_heavy_writes_end() {
         let mut cut = heartbeats_and_pods(main..main + 1).cut();
         (cut.deletes, cut.keeps_free_pages) = (deleting(2..end / 2).deletes, keeps_free_pages);
         let (_, _, punches) = run_counted(&mut disk, &mut store, cut);
-        (punches > 0, store.is_release_deferred())
+        (punches > 0, store.kept_bytes() >= 1 << 20)
     };
     assert!((0..3).all(|_| !checkpoint(true).0));
     assert_eq!(checkpoint(true), (false, true));

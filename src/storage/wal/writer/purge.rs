@@ -52,6 +52,16 @@ impl Writer {
         }
     }
 
+    /// The size of the segments that would be purged once no entry below `wanted` is needed or wanted.
+    pub fn releasable_bytes(&self, wanted: u64) -> u64 {
+        let removable = match self.options.max_wals {
+            0 => 0,
+            kept => self.segments.len().saturating_sub(kept),
+        };
+        let unwanted = (0..removable).take_while(|position| self.segments[position + 1].first_index < wanted);
+        unwanted.map(|position| self.capacities[position]).sum()
+    }
+
     /// Purges all released segments immediately, because the disk is full.
     pub fn free_space(&mut self) {
         // On a full disk no later entry may come, so also purge a segment that ends right before the first needed one.

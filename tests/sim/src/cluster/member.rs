@@ -358,7 +358,6 @@ impl Member {
         self.deadlines.clear();
         self.contact = ContactObserver::default();
         self.refusals = RefusalAudit::default();
-        self.quota.iter_mut().for_each(QuotaAudit::on_process_start);
         self.reads.forget();
         self.watchers.restarted(&core, Duration::ZERO);
         self.host.start(&mut core);

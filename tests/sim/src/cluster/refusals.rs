@@ -1,10 +1,10 @@
 //! Judges each refusal of a write, and each write that a quota should have refused.
 //!
-//! The facts are the model, the simulated volume, the simulation's own clients and readers, and the two sizes that the
-//! page store reports. None is a figure that the server computes to admit writes, since a check would follow its error.
+//! The facts are the model, the simulated volume and the simulation's own clients. None is a figure that the server
+//! computes to admit writes, since a check would follow its error.
 //!
 //! 1. **Quota.** A member raises NOSPACE for its quota only if the model's uncompacted records and the write reach the
-//!    quota, with the overhead of [`counted_bytes_max`]. `alarms` has the rule for the index.
+//!    quota, beside [`EMPTY_STORE_BYTES`] and [`UNSETTLED_BYTES`]. `alarms` has the rule for the index.
 //! 2. **NoSpace.** A write that adds data may be refused while NOSPACE is raised or may be raised. Any write may be
 //!    refused while the member's volume is short, or the volumes of so many peers that the others are no quorum. A
 //!    volume is short from an operation that it fails with ENOSPC until the member has had time to try again.
@@ -13,14 +13,12 @@
 //! 4. **TooManyRequests** needs a load or a stall. Under a load, the member's unanswered writes exceed its memory for
 //!    them. In a stall, the write has used up half of its time, and still waits for an earlier write or for the disk.
 //! 5. **Above the quota.** No write that adds data succeeds if, all the time since it was sent, the model's uncompacted
-//!    records and the page file's free pages have filled the quota. Free pages are exempt as far as the simulation's
-//!    readers may have pinned them, so none is in a lifetime without such a reader.
+//!    records have filled the quota.
 
 use crate::load::is_noise;
 use crate::model::{ModelKeyVersion, Op, ReferenceKvStore};
 use ringd_disk::faulty::{CompletedDiskOp, FaultyDisk};
 use ringd_storage::limits::pages::{KEY_MAX_BYTES, UNCOMPRESSED_VALUE_MAX_BYTES};
-use ringd_storage::pages::PageStore;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,8 +28,10 @@ const RECORD_BYTES_MIN: u64 = 16;
 const RECORD_BYTES_MAX: u64 = 64;
 /// What etcd charges a put for its metadata before it is applied.
 const PUT_BYTES: u64 = 256;
-/// The meta pages, the free list, the leases and the roots of the trees.
-const EMPTY_STORE_BYTES: u64 = 64 << 10;
+/// What a store counts without records, with its leases.
+const EMPTY_STORE_BYTES: u64 = 32 << 10;
+/// The uncheckpointed and the compacted records that are too few for a write to wait for.
+const UNSETTLED_BYTES: u64 = 128 << 10;
 /// The time in which a member tries a short volume again. Its longest pause is eight seconds, on a clock that drifts.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 /// A member's loop runs at least this often, so a longer gap is a pause or a leap of time, in which it retries nothing.
@@ -42,18 +42,6 @@ const SEGMENT_WAIT: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A write still counts as stalled this long after the cause has ended.
 const STALL_GAP: Duration = Duration::from_secs(1);
-
-/// The most that a quota may count for the model's `uncompacted` bytes. `peaks` has their maximum between each two
-/// checkpoints, oldest first.
-///
-/// The server counts its file and all writes since the last checkpoint, with compacted records and free pages, and the
-/// file shrinks slowly. A quota that counted only data would meet a factor of 1 with no earlier checkpoints.
-fn counted_bytes_max(uncompacted: u64, peaks: &[u64]) -> u64 {
-    const FACTOR: u64 = 5;
-    const CHECKPOINTS: usize = 32;
-    let recent = peaks.iter().rev().take(CHECKPOINTS).copied();
-    EMPTY_STORE_BYTES + FACTOR * recent.fold(uncompacted, u64::max)
-}
 
 /// The most that a write adds to the store; 0 if it adds no data.
 fn added_bytes_max(op: &Op) -> u64 {
@@ -104,12 +92,6 @@ pub struct QuotaAudit {
     uncompacted: StoredSize,
     /// The most that the uncompacted records have taken in the last loop iteration.
     highest: u64,
-    /// The same between each two checkpoints.
-    peaks: Vec<u64>,
-    /// The generation and the size of each checkpoint of this lifetime.
-    checkpoint_sizes: BTreeMap<u64, u64>,
-    /// The size of the largest checkpoint that a reader has held after it was replaced. All pinned pages lie within it.
-    pinned_bytes: u64,
     /// Whether the quota may have had room after the previous loop iteration.
     had_room: bool,
 }
@@ -123,28 +105,7 @@ impl QuotaAudit {
             compact_revision: -1,
             uncompacted: StoredSize::default(),
             highest: 0,
-            peaks: vec![0],
-            checkpoint_sizes: BTreeMap::new(),
-            pinned_bytes: 0,
             had_room: true,
-        }
-    }
-
-    pub fn on_process_start(&mut self) {
-        self.checkpoint_sizes.clear();
-        self.pinned_bytes = 0;
-    }
-
-    /// Notes a new checkpoint and what readers pin. `watched` is the generation that the watches hold.
-    pub fn follow_checkpoints(&mut self, pages: &PageStore, watched: Option<u64>) {
-        let generation = pages.root().generation();
-        if self.checkpoint_sizes.insert(generation, pages.size()).is_none() {
-            self.peaks.push(0);
-        }
-        // The second newest checkpoint keeps its pages without a reader.
-        let pinned = watched.filter(|watched| watched + 1 < generation);
-        if let Some(size) = pinned.and_then(|pinned| self.checkpoint_sizes.get(&pinned)) {
-            self.pinned_bytes = self.pinned_bytes.max(*size);
         }
     }
 
@@ -156,8 +117,6 @@ impl QuotaAudit {
             self.uncompacted.add(size);
         }
         self.highest = self.uncompacted.max;
-        let peak = self.peaks.last_mut().expect("there is always a peak");
-        *peak = self.highest.max(*peak);
         if std::mem::replace(&mut self.compact_revision, model.compact_revision()) != model.compact_revision() {
             self.uncompacted = StoredSize::default();
             for (record, size) in model.history().iter().zip(&self.records) {
@@ -169,15 +128,14 @@ impl QuotaAudit {
     }
 
     /// Whether the quota may have had room now or at the last call (rule 5).
-    pub fn has_had_room(&mut self, pages: &PageStore) -> bool {
-        let free = pages.size().saturating_sub(pages.size_in_use());
-        let has_room = self.uncompacted.min + free.saturating_sub(self.pinned_bytes) < self.quota_bytes;
+    pub fn has_had_room(&mut self) -> bool {
+        let has_room = self.uncompacted.min < self.quota_bytes;
         std::mem::replace(&mut self.had_room, has_room) || has_room
     }
 
     /// Whether the quota may have no room for a write of `bytes` (rule 1).
     pub fn may_be_full(&self, bytes: u64) -> bool {
-        counted_bytes_max(self.highest, &self.peaks) + bytes >= self.quota_bytes
+        EMPTY_STORE_BYTES + UNSETTLED_BYTES + self.highest + bytes >= self.quota_bytes
     }
 }
 

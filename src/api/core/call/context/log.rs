@@ -10,7 +10,6 @@ use crate::core::log::waiter::TaskRequestKind;
 use crate::error;
 use bytes::Bytes;
 use prost::Message;
-use ringd_flow::WriteCost;
 use ringd_flow::limits::URGENT_FLOW_BYTES;
 use ringd_log_core::mailbox::messages::Request;
 use ringd_log_core::mailbox::rpc::{self, LogCoreRequest};
@@ -18,6 +17,7 @@ use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestH
 use ringd_reactor::serve;
 use ringd_rpc::grpc::Status;
 use ringd_state_machine::auth;
+use ringd_state_machine::state::cost;
 use ringd_state_machine::state::outcome::ApplyResponse;
 
 impl Context {
@@ -62,16 +62,15 @@ impl Context {
     pub(crate) async fn propose(
         &self,
         request: InternalRaftRequest,
-        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let bytes = request.encoded_len();
         if bytes as u64 > URGENT_FLOW_BYTES {
             // A conditional proposal keeps a copy of the request for a second attempt, which backpressure would not
             // count.
             confirm_holding(&self.core, self.caller, bytes).await?;
-            return self.propose_confirmed(request, stored_bytes).await;
+            return self.propose_confirmed(request).await;
         }
-        self.with_permission(async |basis| self.propose_on(basis, request.clone(), stored_bytes).await)
+        self.with_permission(async |basis| self.propose_on(basis, request.clone()).await)
             .await
     }
 
@@ -79,9 +78,8 @@ impl Context {
     pub(crate) async fn propose_confirmed(
         &self,
         request: InternalRaftRequest,
-        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
-        self.propose_on(ViewBasis::Confirmed, request, stored_bytes).await
+        self.propose_on(ViewBasis::Confirmed, request).await
     }
 
     /// Like [`Self::propose`], within [`Self::with_permission`].
@@ -89,7 +87,6 @@ impl Context {
         &self,
         basis: ViewBasis,
         request: InternalRaftRequest,
-        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let header = self.core.with_calls(|parts, _| {
             let id = parts.log.next_request_id();
@@ -103,7 +100,7 @@ impl Context {
             }
         });
         let header = header.map_err(|status| basis.refusal(status))?;
-        self.propose_with(Proposer::Call(self.caller), basis, header, request, stored_bytes)
+        self.propose_with(Proposer::Call(self.caller), basis, header, request)
             .await
     }
 
@@ -125,7 +122,7 @@ impl Context {
             let id = parts.log.next_request_id();
             request_header_for(parts.reads.index.pin().view(), id, name)
         });
-        self.propose_with(Proposer::Cleanup(name), ViewBasis::Confirmed, header, request, 0)
+        self.propose_with(Proposer::Cleanup(name), ViewBasis::Confirmed, header, request)
             .await
             .map(drop)
     }
@@ -136,7 +133,6 @@ impl Context {
         basis: ViewBasis,
         header: RequestHeader,
         mut request: InternalRaftRequest,
-        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let id = header.id;
         request.header = Some(header);
@@ -157,13 +153,14 @@ impl Context {
             _ => TaskRequestKind::Proposal,
         };
         let payload = Bytes::from(request.encode_to_vec());
+        let cost = cost::of_fixed(&request);
         drop(request);
         let bytes = payload.len();
         let proposal = |ticket: &ProposalTicket| rpc::Propose {
             delta: None,
             id,
             payload,
-            cost: WriteCost::storing(stored_bytes),
+            cost,
             deadline: Some(ticket.deadline),
             flow: ticket.flow(),
             based_on: basis.index(),

@@ -173,18 +173,15 @@ impl<F: FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>> LeafRangeTraversal<
                 }
             }
             NodeKind::Leaf(leaf) => {
-                let live_bits_valid = leaf.changed <= self.at_main;
+                // Deleted keys cost nothing, since the limits on transactions count only the live ones.
+                let positions = leaf.maybe_live(bounds.positions(leaf), self.at_main);
                 // A short range may end after a few keys, so only the leaves after its first are prefetched.
                 if bounds.start.is_none() {
-                    let entries = &leaf.keys.entries()[bounds.positions(leaf)];
-                    entries.chunks(PREFETCH_BATCH).for_each(walk::prefetch_revisions);
+                    walk::prefetch_positions(leaf, positions.clone());
                 }
-                for at in bounds.positions(leaf) {
+                for at in positions {
                     let key = leaf.keys.key(at);
                     self.spend(key)?;
-                    if live_bits_valid && !leaf.is_live(at) {
-                        continue;
-                    }
                     if let Some(meta) = meta_at(leaf, at, self.at_main)
                         && (self.visit)(key, meta).is_break()
                     {

@@ -5,7 +5,7 @@
 use crate::mvcc::index::ResumeKey;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::list::KeyRevisions;
-use crate::mvcc::index::node::{IndexTreeNode, NodeKind};
+use crate::mvcc::index::node::{IndexTreeNode, LeafTreeNode, NodeKind};
 use crate::mvcc::index::read::IndexTreeRoot;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use std::ops::ControlFlow;
@@ -49,6 +49,20 @@ fn walk_below(
                 false => ControlFlow::Continue(()),
             }
         }
+    }
+}
+
+/// Like [`prefetch_revisions`], for any number of a leaf's entries.
+pub(super) fn prefetch_positions(leaf: &LeafTreeNode, positions: impl Iterator<Item = usize>) {
+    let mut entries = positions.map(|at| leaf.keys.entries()[at]);
+    while let Some(first) = entries.next() {
+        let mut batch = [first; PREFETCH_BATCH];
+        let mut count = 1;
+        for entry in entries.by_ref().take(PREFETCH_BATCH - 1) {
+            batch[count] = entry;
+            count += 1;
+        }
+        prefetch_revisions(&batch[..count]);
     }
 }
 

@@ -321,3 +321,20 @@ fn first_key_of_a_queue_is_found_in_one_slice_behind_any_number_of_tombstones() 
         assert_eq!(first, deleted.to_be_bytes());
     }
 }
+
+#[test]
+fn range_does_no_work_for_the_deleted_keys_among_live_ones() {
+    let mut tree = KeyIndexTree::new();
+    for number in 0..40_000_u32 {
+        tree.put(&number.to_be_bytes(), at(2, number), 0, 0);
+    }
+    for number in (0..40_000_u32).filter(|number| number % 60 != 0) {
+        tree.delete(&number.to_be_bytes(), at(3, number));
+    }
+    let mut visited = 0;
+    let resume = tree.range(b"", RangeEnd::Unbounded, 3, |_, _| {
+        visited += 1;
+        std::ops::ControlFlow::Continue(())
+    });
+    assert_eq!((visited, resume), (667, None), "one slice visits them all");
+}

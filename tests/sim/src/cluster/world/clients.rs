@@ -21,7 +21,7 @@ use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::features::ClusterFeature;
 use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
 use ringd_state_machine::state::read::for_each;
-use ringd_state_machine::state::{StateError, quota};
+use ringd_state_machine::state::{StateError, cost};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -223,9 +223,11 @@ impl SimulatedCluster {
             id: token,
             delta,
             payload,
-            cost: WriteCost::storing(
-                quota::entry_bytes(&request) * usize::from(self.canary != InjectedBug::QuotaIgnored),
-            ),
+            cost: if self.canary == InjectedBug::QuotaIgnored {
+                WriteCost::default()
+            } else {
+                cost::of_fixed(&request)
+            },
             deadline,
             flow: (!is_urgent).then(Flow::default),
             based_on: None,

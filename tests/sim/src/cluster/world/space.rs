@@ -105,14 +105,12 @@ impl SimulatedCluster {
     /// Compares the model with a member's quota. Returns whether that may have no room for an unanswered write.
     fn follow_quota(&mut self, id: u64) -> bool {
         let member = self.members.get_mut(&id).expect("the member exists");
-        let pages = member.core.as_ref().expect("the member is up").pages();
         let Some(quota) = &mut member.quota else {
             member.refusals.on_room();
             return false;
         };
-        quota.follow_checkpoints(pages, member.watchers.held_generation());
         quota.follow_model(self.ledger.model());
-        if quota.has_had_room(pages) {
+        if quota.has_had_room() {
             member.refusals.on_room();
         }
         quota.may_be_full(member.refusals.largest_write_bytes())
