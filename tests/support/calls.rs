@@ -63,6 +63,15 @@ impl Server {
         self.http_body("/metrics").expect("metrics")
     }
 
+    /// The value of a series without labels.
+    pub fn metric(&self, name: &str) -> f64 {
+        let metrics = self.metrics();
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.expect("the series").parse().expect("a number")
+    }
+
     /// Removes ringd's page file.
     pub fn remove_page_file(&self) {
         std::fs::remove_file(self.page_file()).expect("a page file");

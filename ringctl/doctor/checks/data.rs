@@ -23,6 +23,8 @@ const HISTORY_REVISIONS: f64 = 10_000.0;
 const LARGE_HISTORY_REVISIONS: f64 = 100.0;
 /// The part of the quota from which a store with a history counts as large.
 const LARGE_HISTORY_SHARE: f64 = 0.25;
+/// Creations are refused from 7/8 of the quota on. This is less, because the refused write would have reached that.
+const CREATION_SHARE: f64 = 0.85;
 /// A compaction is overdue after this time.
 const COMPACTION_AGE_SECONDS: f64 = 86_400.0;
 
@@ -113,6 +115,13 @@ const LARGE_HISTORY: Condition = Condition {
     summary: "The history fills much of the quota",
     cure: "Run `ringctl compaction latest`. Then set or shorten the members' --auto-compaction-retention, or raise \
            --quota-backend-bytes.",
+    runbook: "docs/runbooks/database-full.md",
+};
+const CREATIONS_REFUSED: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "New keys are refused because the quota is nearly full",
+    cure: "Updates and deletions go on. Delete keys, or raise --quota-backend-bytes. `ringctl usage` shows what takes \
+           the space.",
     runbook: "docs/runbooks/database-full.md",
 };
 const EARLY_COMPACTIONS: Condition = Condition {
@@ -231,8 +240,14 @@ pub(super) fn repairs(exam: &Examination, outcome: &mut Outcome) {
 }
 
 pub(super) fn quota(exam: &Examination, outcome: &mut Outcome) {
+    outcome.each(exam, CREATIONS_REFUSED, |seen| {
+        Ok(seen.probe().ok().and_then(refused_creations))
+    });
     outcome.each(exam, QUOTA, |seen| {
         let probe = seen.probe()?;
+        if refused_creations(probe).is_some() {
+            return Ok(None);
+        }
         let Some(quota) = probe.quota().filter(|quota| probe.quota_used() >= QUOTA_SHARE * quota) else {
             probe.metrics()?;
             // A learner raises no alarm, and only its metrics need no login.
@@ -257,6 +272,20 @@ pub(super) fn quota(exam: &Examination, outcome: &mut Outcome) {
             outcome.add(PREFIX_QUOTA, usage.to_string());
         }
     }
+}
+
+/// The evidence that a member has refused to create keys, and is still about as full as it was then.
+fn refused_creations(probe: &Probe) -> Option<String> {
+    let refusals = probe.metrics().ok()?.series("ringd_refused_writes_total");
+    let of_creations = refusals
+        .iter()
+        .find(|series| series.label("reason").as_deref() == Some("creation"));
+    let count = of_creations?.value as usize;
+    let quota = probe
+        .quota()
+        .filter(|quota| count > 0 && probe.quota_used() >= CREATION_SHARE * quota)?;
+    let [used, quota] = [probe.quota_used(), quota].map(bytes);
+    Some(format!("{used} of {quota}; {} refused", counted(count, "write")))
 }
 
 /// ringd counts compressed values against the quota, and etcd would count them in full.

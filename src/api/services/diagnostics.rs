@@ -105,6 +105,7 @@ fn start_usage(
             db_size: status.size as i64,
             db_size_in_use: status.size_in_use as i64,
             db_size_quota,
+            data_bytes: status.data_bytes,
             ..tally.finish()
         };
         let encoded = response.encode_to_vec();

@@ -18,6 +18,10 @@ use std::time::Duration;
 
 /// What an empty store counts, which is the size of etcd's.
 const EMPTY_BYTES: u64 = 20 << 10;
+/// History has brought a limit near if it takes this part (1/N) of the limit.
+pub(super) const HISTORY_PART_MIN: u64 = 16;
+/// The part (1/N) of etcd's quota that is left for the free pages of its file, which count against it.
+const ETCD_FREE_PAGES_PART: u64 = 4;
 
 /// The parts of the log core that take space.
 #[derive(Clone, Copy)]
@@ -40,13 +44,16 @@ pub(crate) fn data_bytes(state: &State, checkpoints: &CheckpointScheduler) -> u6
     EMPTY_BYTES + metadata as u64 + checkpoints.store().totals.stored_bytes + checkpoints.unstored_growth()
 }
 
-/// The records that are not the newest version of a live key. The index knows only uncompressed sizes, so this is an
-/// upper bound on their part of [`data_bytes`].
-pub(super) fn history_bytes(state: &State, checkpoints: &CheckpointScheduler) -> u64 {
+/// The newest versions of the live keys. The index knows only uncompressed sizes, so this is an upper bound on their
+/// part of [`data_bytes`].
+fn live_bytes(state: &State) -> u64 {
     let keys = state.keys();
-    let contents = (keys.live_key_bytes() + keys.live_value_bytes()) as u64;
-    let live = contents + RecordTotals::RECORD_BYTES * keys.live_keys() as u64;
-    (checkpoints.store().totals.plain_bytes + checkpoints.unstored_growth()).saturating_sub(live)
+    (keys.live_key_bytes() + keys.live_value_bytes()) as u64 + RecordTotals::RECORD_BYTES * keys.live_keys() as u64
+}
+
+/// The same bound for all other records.
+pub(super) fn history_bytes(state: &State, checkpoints: &CheckpointScheduler) -> u64 {
+    (checkpoints.store().totals.plain_bytes + checkpoints.unstored_growth()).saturating_sub(live_bytes(state))
 }
 
 impl StorageSpaceTracker {
@@ -90,10 +97,35 @@ impl StorageSpaceTracker {
                 capacity.quota.history = history * u64::from(may_compact || checkpoints.is_compacting(state));
             }
             if self.history.is_disposable() {
-                capacity.creations = Limit::new(margin_start(max), used.saturating_sub(history));
+                // Compressed history hides how much data is live. Half of the margin stays free even so.
+                let live_min = used.saturating_sub(history);
+                let live_max = used.min(live_bytes(state));
+                let live = live_min.max(live_max.saturating_sub((max - margin_start(max)) / 2));
+                capacity.creations = Limit::new(margin_start(max), live);
+            }
+            // Writes wait for this limit only if they outrun the compaction that it has begun.
+            if let Some(etcd) = self.quota_of_etcd(facts).filter(|_| may_compact)
+                && etcd.used >= etcd.max
+                && history >= 2 * max / HISTORY_PART_MIN
+                && used < max
+            {
+                capacity.quota = etcd;
             }
         }
         capacity
+    }
+
+    /// The quota as a voter that runs etcd counts it, while history takes a good part of it. That voter compresses
+    /// nothing, and would raise NOSPACE for all. Its quota is only presumed, so this limit makes writes wait, and
+    /// does not refuse them.
+    pub(super) fn quota_of_etcd(&self, facts: SpaceFacts<'_>) -> Option<Limit> {
+        let SpaceFacts { state, checkpoints, .. } = facts;
+        let max = self.quota_bytes.filter(|_| self.scopes.has_etcd_voter)?;
+        let used = checkpoints.uncompressed_size(state);
+        (history_bytes(state, checkpoints) >= max / HISTORY_PART_MIN).then_some(Limit {
+            history: used,
+            ..Limit::new(max - max / ETCD_FREE_PAGES_PART, used)
+        })
     }
 
     /// Whether the data is near the quota, and the growth at which a checkpoint is to show its stored size: half of

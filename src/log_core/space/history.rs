@@ -8,7 +8,7 @@
 //! for it, because the leader may be etcd or have more room.
 
 use super::admission::{Limit, refusal_for};
-use super::capacity::{SpaceFacts, data_bytes, history_bytes};
+use super::capacity::{HISTORY_PART_MIN, SpaceFacts, data_bytes, history_bytes};
 use super::index::{charged_index_bytes, index_history_bytes};
 use super::{StorageSpaceTracker, has_margin};
 use crate::counters::Refusal;
@@ -29,8 +29,6 @@ const LAPSE: Duration = Duration::from_mins(30);
 const SPARED_TIME: Duration = Duration::from_secs(2);
 /// An early compaction discards this part (1/N) of the uncompacted revisions. Another follows if that was too little.
 const DISCARDED_PART: i64 = 4;
-/// History has brought a limit near if it takes this part (1/N) of the limit.
-const HISTORY_PART_MIN: u64 = 16;
 /// The least time between two samples of the revision.
 const SAMPLE_SPACING: Duration = Duration::from_millis(200);
 /// A member that has not followed its cluster for longer than this does not know the age of what it applies next.
@@ -220,6 +218,7 @@ impl StorageSpaceTracker {
         };
         let limits = [
             (SpaceShortage::Quota, of_data(self.quota_bytes)),
+            (SpaceShortage::Quota, self.quota_of_etcd(facts).unwrap_or(Limit::NONE)),
             (SpaceShortage::Disk, of_data(free.map(|free| stored + free))),
             (SpaceShortage::Index, index),
         ];

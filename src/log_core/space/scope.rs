@@ -22,6 +22,8 @@ pub(crate) struct LimitScopes {
     pub index: LimitScope,
     /// Whether every quorum includes a peer with a full disk. Puts would take the space that it keeps for deletions.
     pub are_peers_full: bool,
+    /// Whether another voter runs etcd.
+    pub has_etcd_voter: bool,
     /// The largest write that the volumes of enough peers for a quorum can hold, if those limit it.
     pub peers_write_bytes_max: Option<u64>,
 }

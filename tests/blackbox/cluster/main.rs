@@ -70,6 +70,7 @@ mod sent_away;
 mod slow_elections;
 mod small_member;
 mod snapshots;
+mod space_protection;
 mod standby_cluster;
 mod states;
 mod tls;

@@ -37,9 +37,7 @@ fn try_put(server: &Server, key: &str, length: usize) -> Result<pb::PutResponse,
 
 /// The bytes that count against the quota.
 fn data_bytes(server: &Server) -> i64 {
-    let metrics = server.metrics();
-    let value = metrics.lines().find_map(|line| line.strip_prefix("ringd_data_bytes "));
-    value.expect("the series").parse::<f64>().expect("a number") as i64
+    server.metric("ringd_data_bytes") as i64
 }
 
 /// Stores values until less than `free_bytes` of the quota are left.

@@ -57,7 +57,6 @@ mod slow_readers;
 mod slow_syncs;
 mod small_budget;
 mod soak;
-mod space_protection;
 mod spans;
 mod spellings;
 mod stalled_disk;

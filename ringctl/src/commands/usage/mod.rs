@@ -272,11 +272,15 @@ impl UsageTree {
         })
     }
 
-    /// The part of the quota that a prefix takes: the space in use, divided in proportion to the stored bytes.
+    /// The part of the quota that a prefix takes: what counts against it, divided in proportion to the stored bytes.
     fn quota_share(&self, usage: &PrefixUsage) -> Option<f64> {
         let response = &self.response;
         let of_store = usage.stored_bytes as f64 / response.stored_bytes.max(1) as f64;
-        (response.db_size_quota > 0).then(|| of_store * response.db_size_in_use as f64 / response.db_size_quota as f64)
+        let used = match response.data_bytes {
+            0 => response.db_size_in_use as f64,
+            bytes => bytes as f64,
+        };
+        (response.db_size_quota > 0).then(|| of_store * used / response.db_size_quota as f64)
     }
 
     fn revision(&self) -> i64 {

@@ -40,6 +40,12 @@ impl<'a> PeerFacts<'a> {
         self.connected_since.is_some_and(is_unreported)
     }
 
+    /// Only etcd reports no limit on its index.
+    fn is_etcd(self) -> bool {
+        self.profile
+            .is_some_and(|(profile, _)| profile.space.index_bytes_max.is_none())
+    }
+
     /// The peer's profile, if the peer is connected and has reported recently, and not before `since`.
     fn current(self, since: Duration, now: Duration) -> Option<&'a Profile> {
         let (profile, at) = self.profile?;
@@ -58,7 +64,7 @@ impl<'a> PeerFacts<'a> {
         let is_higher = match limit {
             SpaceShortage::Disk => true,
             // etcd reports no limits, and most likely has the same quota.
-            SpaceShortage::Quota => space.index_bytes_max.is_some() && exceeds(space.quota_bytes, own.quota_bytes),
+            SpaceShortage::Quota => !self.is_etcd() && exceeds(space.quota_bytes, own.quota_bytes),
             SpaceShortage::Index => exceeds(space.index_bytes_max, own.index_bytes_max),
         };
         is_higher && space.lacks.is_none() && !space.owns_alarm
@@ -189,6 +195,7 @@ impl ImpairmentTracker {
             quota: facts.scope(SpaceShortage::Quota, self.since),
             index: facts.scope(SpaceShortage::Index, self.since),
             are_peers_full: facts.are_peers_full(),
+            has_etcd_voter: facts.count(PeerFacts::is_etcd) > 0,
             peers_write_bytes_max: facts.peers_write_bytes_max(),
         };
         (cause, scopes)

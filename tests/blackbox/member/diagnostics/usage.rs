@@ -60,6 +60,7 @@ fn expected_figures() -> Value {
 fn member_directory_and_backup_report_the_same_exact_figures() {
     let mut server = Server::start(Program::Ringd, &["--quota-backend-bytes=10000000"]);
     fill(&server);
+    let data_before = server.metric("ringd_data_bytes");
     let online = json(&server, "usage --limit 2");
     assert_eq!(figures(&online), expected_figures());
     let largest = [0, 1].map(|rank| online["largest_keys"][rank]["key"].clone());
@@ -67,7 +68,9 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
     let rewritten = json!([{"key": "/r/leases/a", "size": 14, "version": 3, "truncated": false}]);
     assert_eq!(online["most_rewritten_keys"], rewritten);
     let share = online["prefixes"][0]["quota_share"].as_f64().expect("a share");
-    assert!((share * 1e7 - online["db_size_in_use"].as_f64().expect("a size")).abs() < 1.0);
+    // A checkpoint between the measurements lowers the figure.
+    let range = server.metric("ringd_data_bytes")..=data_before;
+    assert!(range.contains(&(share * 1e7).round()), "{share} and {range:?}");
     let below = json!([["/r/l", 1, 14, 2, 25], ["/r/leases/", 1, 14, 2, 25]]);
     assert_eq!(figures(&json(&server, "usage /r/l --depth 1")), below);
     run(&server, "usage --limit 1").expect(0, &["quota 10 MB", "\n    /r/pods/  2499", "\n    (other)"]);
