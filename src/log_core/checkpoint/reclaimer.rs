@@ -68,6 +68,8 @@ struct SpareSpace {
     /// Whether enough is spare to be worth a checkpoint; `None` if that is not known.
     is_owed: Option<bool>,
     measured_at: Duration,
+    /// Whether the spare space includes free pages inside the file, beside blocks and WAL segments.
+    has_holes: bool,
     /// The spare bytes that checkpoints have failed to free, such as holes that no value fits.
     written_off_bytes: u64,
     /// Whether a checkpoint has begun to free space since the last measurement.
@@ -138,6 +140,11 @@ impl Reclaimer {
         self.space.is_owed == Some(true)
     }
 
+    /// Whether freeing the spare space means moving pages.
+    pub(super) fn has_holes(&self) -> bool {
+        self.space.has_holes
+    }
+
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn may_have_spare_space(&self) -> bool {
         self.space.is_owed != Some(false)
@@ -191,6 +198,7 @@ impl CheckpointScheduler {
         let wal_bytes = replica.wal_ref().releasable_bytes(retained.on_disk_after.min(index));
         let kept = self.store.kept_bytes() + wal_bytes.max(u64::from(has_caught_up) * SPARE_BYTES_MIN);
         let extent = size + in_use + kept + self.deletions.queued() as u64;
+        self.reclaimer.space.has_holes = is_sparse && holes >= SPARE_BYTES_MIN;
         self.reclaimer.space.update(u64::from(is_sparse) * holes + kept, extent);
     }
 }

@@ -46,8 +46,13 @@ impl CheckpointScheduler {
         self.measure_spare_space(replica, state, background.load_percent() == 0, now);
         let reason = self.due_work(replica.node_ref(), state, now)?;
         self.schedule.reason = reason;
-        let frees_space = self.has_removed(state) || self.is_defragmenting() || facts.is_disk_full;
-        if reason == CheckpointReason::Age && self.is_load_light() && !frees_space {
+        let is_routine = match reason {
+            CheckpointReason::Age => true,
+            CheckpointReason::Space => !self.reclaimer.has_holes(),
+            _ => false,
+        };
+        let frees_pages = self.has_removed(state) || self.is_defragmenting() || facts.is_disk_full;
+        if is_routine && self.is_load_light() && !frees_pages {
             self.recent_commits
                 .hold(self.store.root(), self.store.size_in_use(), now);
         } else {
