@@ -130,7 +130,7 @@ pub(crate) struct DiskCapacity {
     pub awaits_peers: bool,
     /// While the WAL lacks its next segment: the bytes of writes that can do without one.
     pub bytes_without_segment: Option<u64>,
-    /// Whether the removal of an older segment is about to make room for that.
+    /// Whether the removal of an older segment is about to make room for that, and so for the page file.
     pub expects_segment: bool,
     /// The free space of this member and of a quorum, if it was measured for a large write.
     pub free_bytes: Option<u64>,
@@ -196,7 +196,8 @@ pub(crate) fn admit(
     let adds_data = write.cost.stored_bytes > 0;
     let disk_bytes = in_flight.disk_bytes() + write.disk_bytes();
     let lacks_segment = adds_data && disk.bytes_without_segment.is_some_and(|spare| disk_bytes >= spare);
-    let awaits_disk = disk.lacks_headroom || disk.awaits_peers || lacks_segment && disk.expects_segment;
+    let awaits_segment = disk.expects_segment && (lacks_segment || adds_data && disk.is_full);
+    let awaits_disk = disk.lacks_headroom || disk.awaits_peers || awaits_segment;
     let exceeds_volumes = (disk.free_bytes).is_some_and(|free| !write.fits_volumes(in_flight.disk_bytes(), free));
     match capacity.role {
         _ if in_flight.fill_memory && write.is_urgent => Refuse(Refusal::Memory),
@@ -336,6 +337,7 @@ mod tests {
             ("peers-unknown delete", Wait(WaitReason::Disk)),
             ("no-headroom peers-unknown urgent delete", Admit),
             ("no-segment segment-soon", Wait(WaitReason::Disk)),
+            ("disk-full segment-soon", Wait(WaitReason::Disk)),
             ("no-segment", Exhausted(SpaceShortage::Disk)),
             ("no-segment small", Admit),
             ("no-segment disk-full quota-over index-full alarm delete", Admit),

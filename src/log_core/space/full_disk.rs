@@ -89,7 +89,7 @@ impl StorageSpaceTracker {
             // If the peers' disks are full too, further writes would use up the reserves that all need for deletions.
             awaits_peers: self.disk.shortage.is_some() && self.scopes.disk == LimitScope::Unconfirmed,
             bytes_without_segment: self.bytes_without_segment(wal, checkpoints, now),
-            expects_segment: self.expects_segment_within(WAL_SPACE_WAIT, wal, now),
+            expects_segment: wal.no_space() && self.expects_segment_within(WAL_SPACE_WAIT, wal, now),
             free_bytes: None,
             is_full: self.scopes.are_peers_full || self.scopes.disk == LimitScope::Cluster && self.is_disk_full(wal),
             is_backlog_full: checkpoints.is_out_of_space()

@@ -69,6 +69,8 @@ pub fn alarm_request(entry: &Entry) -> Option<(u64, AlarmRequest)> {
 struct MemberAlarmState {
     /// Whether a proposal to raise the alarm would be legitimate.
     may_raise: bool,
+    /// Whether an earlier process may have left such a proposal in the log, where it shows only when it is applied.
+    may_have_raised: bool,
     /// Whether a proposal to disarm the alarm would be legitimate.
     may_disarm: bool,
     /// The request IDs of this process's proposals to raise the NOSPACE alarm.
@@ -113,7 +115,11 @@ impl AlarmAudit {
     }
 
     pub fn on_process_start(&mut self, member: u64) {
-        self.processes.remove(&member);
+        let process = self.processes.entry(member).or_default();
+        *process = MemberAlarmState {
+            may_have_raised: process.may_raise || process.may_have_raised,
+            ..MemberAlarmState::default()
+        };
     }
 
     /// Records that a member admitted or applied a write that needs space, with a key index of at most `index_bytes`.
@@ -152,7 +158,7 @@ impl AlarmAudit {
         let process = self.processes.entry(member).or_default();
         let is_raise = request.action == AlarmAction::Activate as i32;
         if self.has_quota {
-            if is_raise && !process.may_raise {
+            if is_raise && !process.may_raise && !std::mem::take(&mut process.may_have_raised) {
                 return Err(format!(
                     "member {member} raised NOSPACE although its data did not fill the quota"
                 ));
