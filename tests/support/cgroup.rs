@@ -70,6 +70,12 @@ impl CpuCgroup {
         (self.0.write(["cpu.cfs_quota_us", "cpu.max"], percent * 1000)).expect("a valid quota");
     }
 
+    /// Makes its processes go before those of other cgroups when both want a CPU.
+    pub fn favor(&self) {
+        let weight = if self.0.is_version_2 { 10_000 } else { 100_000 };
+        (self.0.write(["cpu.shares", "cpu.weight"], weight)).expect("a valid weight");
+    }
+
     /// Makes the program start in this cgroup.
     pub fn confine(&self, command: &mut Command) {
         self.0.confine(command);

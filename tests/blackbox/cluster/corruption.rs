@@ -199,18 +199,19 @@ fn assert_leader_detects_divergence(leader: usize, flags: &[&str], act: impl Fn(
     cluster.members[2].spawn().expect("a member starts");
     assert_eq!(alarmed(&cluster, leader), [id]);
     for (member, is_ringd) in cluster.members.iter().zip([true, false]) {
-        let metrics = member.metrics();
         let labels = [format!(r#"server_id="{id:x}""#), r#"alarm_type="CORRUPT""#.to_string()];
         let is_alarm_series = |line: &&str| {
             line.starts_with("etcd_debugging_server_alarms{") && labels.iter().all(|label| line.contains(label))
         };
+        // A follower applies the alarm after the leader.
+        let series = wait::until("the member exports the alarm", || {
+            member.metrics().lines().find(is_alarm_series).map(str::to_string)
+        });
         // etcd counts an alarm each time it is raised, and a slow leader may raise it again.
-        let raised = metrics
-            .lines()
-            .find(is_alarm_series)
-            .and_then(|line| line.rsplit(' ').next());
-        let is_right = |count: &str| count == "1" || !is_ringd && count != "0";
-        assert!(raised.is_some_and(is_right), "{metrics}");
+        assert!(
+            series.ends_with(" 1") || !is_ringd && !series.ends_with(" 0"),
+            "{series}"
+        );
     }
 }
 

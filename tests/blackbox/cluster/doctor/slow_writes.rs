@@ -64,9 +64,13 @@ impl Rig {
             }
             member.set_overrides(&flags);
             let mut command = member.command(RINGD);
-            if cause == Some(Cause::Cpu) {
+            if matches!(cause, Some(Cause::Cpu | Cause::Apply)) {
                 cgroups.push(CpuCgroup::create(200)?);
                 cgroups[index].confine(&mut command);
+            }
+            if cause == Some(Cause::Apply) {
+                // Beside a busy process, the members would wait longer for a CPU than their apply takes.
+                cgroups[index].favor();
             }
             member.spawn_command(command).expect("it starts");
         }
